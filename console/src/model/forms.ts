@@ -40,6 +40,7 @@ const RULES: Record<string, FieldRules> = {
   pools: { 'spec.zone': { picks: ['zones'] } },
   secrets: { 'metadata.name': { picks: ['applications'], by: 'name' }, 'spec.secrets': { masked: true } },
   snapshots: DISK_SOURCE,
+  tlscertificates: { 'metadata.name': { picks: ['applications'], by: 'name' } },
   volumes: { 'spec.attachment.machine': MACHINE, 'spec.size_gib': { min: 1 } },
   zones: { 'spec.flavors': { picks: ['flavors'] }, 'spec.images': { picks: ['images'] } },
 };

@@ -1,5 +1,6 @@
 //! The applications service: processes, secrets and hostnames.
 
+mod certificates;
 mod domains;
 mod durability;
 pub(crate) mod workflows;

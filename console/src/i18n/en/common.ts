@@ -95,6 +95,7 @@ export const messages = {
     objectstores: 'Object store',
     buckets: 'Buckets',
     rollouts: 'Rollouts',
+    tlscertificates: 'TLS certificates',
     pipelinesecrets: 'Pipeline secrets',
     packagemirrors: 'Package mirrors',
     registries: 'Registries',

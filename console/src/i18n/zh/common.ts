@@ -95,6 +95,7 @@ export const messages = {
     objectstores: '对象存储',
     buckets: '存储桶',
     rollouts: '灰度发布',
+    tlscertificates: 'TLS 证书',
     pipelinesecrets: '流水线密钥',
     packagemirrors: '软件包镜像源',
     registries: '制品仓库',

@@ -125,6 +125,19 @@ impl ApplicationKeys {
         Self(platform_secret.derive(&|secret| ApplicationKey::of(secret, owner).0))
     }
 
+    /// Derives the keys that encrypt the private key of an application's TLS certificate. Unlike the keys of
+    /// [`Self::of`], which sidecars and developers receive, these keys never leave the control plane.
+    pub fn for_tls_certificate(
+        platform_secret: &VersionedSecret,
+        application: &ObjectMeta,
+    ) -> Self {
+        let owner = ObjectMeta {
+            uid: format!("{}/tls-certificate", application.uid),
+            ..application.clone()
+        };
+        Self::of(platform_secret, &owner)
+    }
+
     /// The version of the application's key that is in use now: new secrets are encrypted with it, and clients log in
     /// with it.
     pub fn active(&self) -> ApplicationKey {

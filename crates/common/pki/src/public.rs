@@ -1,6 +1,8 @@
 //! TLS for clients without a certificate: browsers at the console and customers at the gateway.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
@@ -25,7 +27,7 @@ use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 pub struct ServerCertificate {
     certified: Arc<CertifiedKey>,
     hosts: Vec<String>,
-    not_after: SystemTime,
+    validity: Range<SystemTime>,
 }
 
 impl ServerCertificate {
@@ -36,16 +38,17 @@ impl ServerCertificate {
         let chain =
             CertificateDer::pem_slice_iter(presented.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain =
-            chain.map_err(|error| invalid(format!("a certificate cannot be read: {error}")))?;
+            chain.map_err(|_| invalid("the certificate or its key is not valid PEM".to_owned()))?;
         let first = chain
             .first()
             .ok_or_else(|| invalid("no certificate found".to_owned()))?;
-        let (hosts, not_after) = hosts_and_expiry(first)?;
+        let (hosts, validity) = hosts_and_validity(first)?;
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
             rustls::pki_types::pem::Error::NoItemsFound => {
                 invalid("no unencrypted private key found".to_owned())
             }
-            other => invalid(format!("the key cannot be read: {other}")),
+            // The parser's error can quote a line of the key.
+            _ => invalid("the private key is not valid PEM".to_owned()),
         })?;
 
         let certified = CertifiedKey::from_der(chain, key, &crate::crypto::provider());
@@ -59,7 +62,7 @@ impl ServerCertificate {
         Ok(Self {
             certified: Arc::new(certified),
             hosts,
-            not_after,
+            validity,
         })
     }
 
@@ -69,20 +72,26 @@ impl ServerCertificate {
         &self.hosts
     }
 
-    /// Whether the certificate is valid for the DNS name. A wildcard matches one label (RFC 9525, section 6.3).
-    fn covers(&self, name: &str) -> bool {
-        self.hosts.iter().any(|host| match host.strip_prefix("*.") {
-            Some(domain) => name
-                .split_once('.')
-                .is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
-            None => host.eq_ignore_ascii_case(name),
-        })
+    /// The start of the certificate's validity.
+    pub fn not_before(&self) -> SystemTime {
+        self.validity.start
     }
 
     /// The certificate's expiry.
     pub fn not_after(&self) -> SystemTime {
-        self.not_after
+        self.validity.end
     }
+}
+
+/// Whether a certificate with the subject alternative names `names` is valid for `hostname`. A wildcard matches one
+/// label (RFC 9525, section 6.3).
+pub fn covers_hostname(names: &[String], hostname: &str) -> bool {
+    names.iter().any(|name| match name.strip_prefix("*.") {
+        Some(domain) => hostname
+            .split_once('.')
+            .is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
+        None => name.eq_ignore_ascii_case(hostname),
+    })
 }
 
 /// The PEM chain that a server presents to clients. If `text` is a bundle with cross-certificates, these replace the
@@ -98,7 +107,9 @@ fn presented_chain(text: &str) -> String {
     }
 }
 
-fn hosts_and_expiry(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, SystemTime), Error> {
+fn hosts_and_validity(
+    certificate: &CertificateDer<'_>,
+) -> Result<(Vec<String>, Range<SystemTime>), Error> {
     let unreadable = || Error::Invalid("the first certificate cannot be read".to_owned());
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
     let alternatives = parsed
@@ -116,8 +127,12 @@ fn hosts_and_expiry(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, Sy
         ));
     }
 
-    let end = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default();
-    Ok((hosts, SystemTime::UNIX_EPOCH + Duration::from_secs(end)))
+    let validity = parsed.validity();
+    let [start, end] = [validity.not_before, validity.not_after].map(|time| {
+        SystemTime::UNIX_EPOCH
+            + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or_default())
+    });
+    Ok((hosts, start..end))
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {
@@ -142,14 +157,28 @@ pub struct PublicAcceptor {
 }
 
 #[derive(Debug, Default)]
-struct SniResolver(Mutex<Vec<ServerCertificate>>);
+struct SniResolver {
+    /// Certificates that are presented only for the hostname to which they are assigned.
+    assigned: Mutex<BTreeMap<String, ServerCertificate>>,
+    /// Certificates that are presented for every other name that they cover.
+    general: Mutex<Vec<ServerCertificate>>,
+}
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let certificates = lock(&self.0);
-        let named = hello
-            .server_name()
-            .and_then(|name| certificates.iter().find(|one| one.covers(name)));
+        // rustls has converted the server name to lower case.
+        if let Some(name) = hello.server_name()
+            && let Some(certificate) = lock(&self.assigned).get(name)
+        {
+            return Some(Arc::clone(&certificate.certified));
+        }
+
+        let certificates = lock(&self.general);
+        let named = hello.server_name().and_then(|name| {
+            certificates
+                .iter()
+                .find(|one| covers_hostname(&one.hosts, name))
+        });
         named
             .or(certificates.last())
             .map(|certificate| Arc::clone(&certificate.certified))
@@ -204,7 +233,13 @@ impl PublicAcceptor {
     /// Replaces the certificates for new connections. A connection gets the first certificate that covers its server
     /// name, or else the last certificate.
     pub(crate) fn set_certificates(&self, certificates: Vec<ServerCertificate>) {
-        *lock(&self.resolver.0) = certificates;
+        *lock(&self.resolver.general) = certificates;
+    }
+
+    /// Replaces the certificates that are assigned to single hostnames, which must be in lower case. An assigned
+    /// certificate takes precedence for its hostname, and is never presented for its other names.
+    pub fn assign_certificates(&self, by_hostname: BTreeMap<String, ServerCertificate>) {
+        *lock(&self.resolver.assigned) = by_hostname;
     }
 
     /// Performs the server's side of a TLS handshake with a client that needs no certificate, and returns the encrypted

@@ -85,6 +85,22 @@ impl TestCa {
     pub fn application(&self, dc: &DcId, application: &AppId) -> Identity {
         self.identity(&format!("dc/{dc}/application/{application}"))
     }
+
+    /// Issues a server certificate for DNS names. Returns the certificate and its private key, both in PEM.
+    pub fn server_certificate(&self, dns_names: &[&str]) -> [String; 2] {
+        let key = rcgen::KeyPair::generate().expect("a key can be generated");
+        let request = rcgen::CertificateParams::default()
+            .serialize_request(&key)
+            .and_then(|request| request.pem())
+            .expect("a request can be encoded");
+        let dns_names: Vec<String> = dns_names.iter().map(|name| (*name).to_owned()).collect();
+        let certificate = self
+            .ca()
+            .sign_with_dns_names(&request, &self.name("dc/a/gateway"), &[], &dns_names)
+            .expect("the request is valid");
+
+        [certificate, key.serialize_pem()]
+    }
 }
 
 fn addresses() -> [IpAddr; 1] {

@@ -42,6 +42,14 @@ impl ApplicationCredentials {
         self.0.current().keyring()
     }
 
+    /// Derives the keys that encrypt the private key of an application's TLS certificate.
+    pub(crate) fn certificate_keys(&self, application: &ObjectMeta) -> ApplicationKeys {
+        ApplicationKeys::for_tls_certificate(
+            &self.0.current().secret(KeyName::PlatformSecret),
+            application,
+        )
+    }
+
     /// Derives one application's keys from the platform secret. These keys encrypt the application's secrets and the
     /// output of its commands.
     pub(crate) fn application_keys(&self, application: &ObjectMeta) -> ApplicationKeys {

@@ -3,6 +3,7 @@
 mod admission;
 mod autoscaler;
 mod canary;
+mod certificates;
 pub mod commands;
 mod controller;
 mod domains;
@@ -30,6 +31,10 @@ pub fn register(extensions: &mut Extensions, credentials: ApplicationCredentials
     extensions
         .admission
         .push(Box::new(domains::DomainAdmission));
+    extensions
+        .admission
+        .push(Box::new(certificates::CertificateAdmission));
+    certificates::routes(&mut extensions.routes);
     handlers::routes(&mut extensions.routes);
     exec::routes(&mut extensions.routes);
 

@@ -31,7 +31,7 @@ const RESUMES_AFTER: &str = "resumes_after";
 /// The text that an audit entry shows in place of a secret value.
 const MASK: &str = "***";
 /// A field is treated as a secret, and masked, if its name contains any of these words.
-const SECRETS: [&str; 3] = ["password", "secret", "token"];
+const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
 /// The largest document that an audit entry stores. A larger document is replaced by its size and digest.
 const DOCUMENT_BYTES_MAX: usize = 16 * 1024;
 

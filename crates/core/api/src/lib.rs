@@ -58,6 +58,7 @@ mod shell_script;
 pub mod status;
 pub mod storage_ports;
 pub mod telemetry;
+pub mod tls_certificate;
 pub mod unit;
 pub mod unknown_fields;
 pub mod upgrade;

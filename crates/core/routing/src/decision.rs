@@ -18,7 +18,7 @@ use dujiang_types::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId, slot_of}
 
 use crate::affinity::AffinityHost;
 use crate::boundary::{is_internal_path, may_resolve_to};
-use crate::table::{ApplicationRoute, BackendRoute, Grant};
+use crate::table::{ApplicationRoute, BackendRoute, CertificateRoute, Grant};
 use crate::{Mode, RoutingTable, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
@@ -113,6 +113,8 @@ pub struct CompiledApplication {
     pub is_in_dmz: bool,
     /// The URL path of the application's metrics.
     pub metrics: Option<String>,
+    /// The application's own TLS certificate.
+    pub certificate: Option<CertificateRoute>,
     has_local_cache: bool,
     pub(crate) uid: String,
     cache: Option<CacheRoute>,
@@ -160,6 +162,7 @@ impl CompiledApplication {
             has_sidecars: route.has_sidecars,
             is_in_dmz: route.is_in_dmz,
             metrics: route.metrics.clone(),
+            certificate: route.certificate.clone(),
             has_local_cache: route.has_local_cache,
             is_private: route.is_private,
             routes: route.routes.clone(),

@@ -3,7 +3,7 @@
 use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
 
 use crate::decision::{CompiledApplication, CompiledTable};
-use crate::table::{ApplicationRoute, RoutingTable};
+use crate::table::{ApplicationRoute, CertificateRoute, RoutingTable};
 
 /// The extra seconds that a DMZ gateway waits for a response. This time is longer than the host's gateway holds a
 /// request.
@@ -38,6 +38,17 @@ impl CompiledTable {
 
                 // The host's gateway checks API keys.
                 route.hostnames.push(hostname.clone());
+
+                // The DMZ gateway gets a private key only if the certificate is valid for an exposed hostname.
+                if let Some(certificate) = &application.certificate
+                    && certificate.hostnames.contains(hostname)
+                {
+                    let exposed = route.certificate.get_or_insert_with(|| CertificateRoute {
+                        hostnames: Vec::new(),
+                        ..certificate.clone()
+                    });
+                    exposed.hostnames.push(hostname.clone());
+                }
             }
         }
 

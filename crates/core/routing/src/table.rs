@@ -113,6 +113,21 @@ pub struct ApplicationRoute {
     /// The primary of the application's durable cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheRoute>,
+    /// The application's own TLS certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateRoute>,
+}
+
+/// The routing table's entry for a `TlsCertificate`. Gateways request the certificate and its key separately, because
+/// users can read the routing table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificateRoute {
+    /// The UID of the `TlsCertificate` resource.
+    pub uid: String,
+    /// The revision of the `TlsCertificate` resource.
+    pub revision: Revision,
+    /// The application's hostnames for which the certificate is valid.
+    pub hostnames: Vec<String>,
 }
 
 /// The routing table's entry for an application's canary: which requests go to the canary, and the addresses of its

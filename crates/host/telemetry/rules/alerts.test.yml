@@ -536,6 +536,20 @@ tests:
               summary: "The gateway certificate in a was not renewed and expires in 20m 0s"
               runbook_url: docs/runbooks/CertificateExpiring.md
 
+  - name: expiring certificate of an application
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_tls_certificate_expiry_timestamp_seconds{application="shop"}', values: "86400x10" }
+      - { series: 'dujiang_control_tls_certificate_expiry_timestamp_seconds{application="rates"}', values: "8640000x10" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TlsCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, application: shop }
+            exp_annotations:
+              summary: "The TLS certificate of application shop expires within 14 days, or has expired"
+              runbook_url: docs/runbooks/TlsCertificateExpiring.md
+
   - name: exposed root key
     interval: 1m
     input_series:

@@ -590,6 +590,13 @@ groups:
         annotations:
           summary: "The {{ $labels.identity }} certificate in {{ $labels.dc }} was not renewed and expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/runbooks/CertificateExpiring.md
+      - alert: TlsCertificateExpiring
+        expr: min by (application) (dujiang_control_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The TLS certificate of application {{ $labels.application }} expires within 14 days, or has expired"
+          runbook_url: docs/runbooks/TlsCertificateExpiring.md
       - alert: KeyRotationDue
         expr: max by (key) (dujiang_control_root_key_rotation_due) == 1
         for: 30m

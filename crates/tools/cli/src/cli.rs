@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use dujiang_commands::commands::{
-    alerts, api, api_resources, app, app_token, approve, audit, billing, config, context,
-    controllers, database_proxy, datacenter, delete, describe, disk_backup, drill, environment,
-    evidence, flow, get, host, image, keys, login, logout, logs, machine, member, move_unit,
-    operation, operator, pipeline, platform, pool, query, reject, relay, release, report, rollout,
-    runner, sandbox, secret, sidecar, slo, snapshot, standards, status, trace, undelete, unit,
-    user, verify, version, volume, wait,
+    alerts, api, api_resources, app, app_token, approve, audit, billing, certificate, config,
+    context, controllers, database_proxy, datacenter, delete, describe, disk_backup, drill,
+    environment, evidence, flow, get, host, image, keys, login, logout, logs, machine, member,
+    move_unit, operation, operator, pipeline, platform, pool, query, reject, relay, release,
+    report, rollout, runner, sandbox, secret, sidecar, slo, snapshot, standards, status, trace,
+    undelete, unit, user, verify, version, volume, wait,
 };
 use dujiang_commands::context::{Context, Globals};
 use dujiang_commands::output::{self, Paint};
@@ -116,6 +116,7 @@ register! {
         App => app,
         Config => config,
         Secret => secret,
+        Certificate => certificate,
         Api => api,
     }
     "Delivery" {

@@ -13,18 +13,27 @@ use dujiang_service::metrics::MEDIA_TYPE;
 use dujiang_types::{Code, Problem, Revision};
 use http::header::CONTENT_TYPE;
 
+use crate::certificates::ApplicationCertificates;
 use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX, TICK};
 use crate::metrics::{self, Metrics};
 use crate::problem;
 
 /// Serves the admin endpoints, such as `/readyz`, `/metrics` and `/v1/units`, until cancelled.
-pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
+pub(crate) async fn serve(
+    listener: TlsListener,
+    metrics: Arc<Metrics>,
+    certificates: Arc<ApplicationCertificates>,
+) {
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
         .route("/v1/units", get(assignments))
         .route("/v1/dmz", get(dmz_table))
+        .route(
+            "/v1/dmz/certificates",
+            get(dmz_certificates).layer(Extension(certificates)),
+        )
         .fallback(|| async { reject(Code::RouteUnknown, "Use /healthz, /readyz or /metrics.") })
         .method_not_allowed_fallback(|| async { reject(Code::MethodNotAllowed, "Use GET.") })
         .with_state(metrics);
@@ -77,15 +86,36 @@ async fn dmz_table(
         return problem_response(&problem::unavailable("There is no routing table yet."));
     };
 
-    let is_revoked = peer
-        .name
-        .host()
-        .is_some_and(|host| table.revoked.contains(host));
-    if peer.name.role() != Role::DmzGateway || is_revoked {
+    if !is_dmz_gateway(&peer, &table) {
         return reject(Code::Forbidden, "Only a DMZ gateway can read this table.");
     }
 
     Json(table.dmz_table()).into_response()
+}
+
+/// Gives a DMZ gateway the certificates and private keys for the hostnames that the DMZ gateway serves.
+async fn dmz_certificates(
+    State(metrics): State<Arc<Metrics>>,
+    Extension(peer): Extension<Peer>,
+    Extension(certificates): Extension<Arc<ApplicationCertificates>>,
+) -> Response {
+    let Some(table) = metrics.table.borrow().clone() else {
+        return problem_response(&problem::unavailable("There is no routing table yet."));
+    };
+    if !is_dmz_gateway(&peer, &table) {
+        return reject(Code::Forbidden, "Only a DMZ gateway can read certificates.");
+    }
+
+    Json(certificates.named_in(&table.dmz_table())).into_response()
+}
+
+/// Whether the peer is the DMZ gateway of a host that has not been removed.
+fn is_dmz_gateway(peer: &Peer, table: &CompiledTable) -> bool {
+    let is_revoked = peer
+        .name
+        .host()
+        .is_some_and(|host| table.revoked.contains(host));
+    peer.name.role() == Role::DmzGateway && !is_revoked
 }
 
 /// Handles `GET /v1/units`, the long poll with which a sidecar learns its application's units, and the routes for

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dujiang_api::dns::DnsTable;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
+use dujiang_api::tls_certificate::GatewayCertificate;
 use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, Mode, RoutingTable};
 use dujiang_service::{control_servers, lock};
@@ -14,12 +16,16 @@ use dujiang_types::{HostId, Revision, tolerant};
 use tokio::sync::watch;
 
 use crate::canary::CanaryCounts;
+use crate::certificates::ApplicationCertificates;
 use crate::direct::DirectCalls;
 use crate::health::{HealthRegistry, probe};
 use crate::limits::{LONG_POLL_MAX, REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT, TICK};
 use crate::options::HostGateway;
 use crate::stats::{Counts, UnitCounts};
 use crate::{cache, cutover};
+
+/// The time limit of a request for the applications' certificates, and the longest pause before the next request.
+const CERTIFICATE_REQUEST_MAX: Duration = Duration::from_secs(5);
 
 /// The gateway's connection to the control plane: the state shared by the task that receives routing tables and
 /// publishes them to the workers, and the tasks that send reports.
@@ -48,6 +54,7 @@ pub(crate) struct ControlLink {
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) canaries: Arc<CanaryCounts>,
     pub(crate) direct: Arc<DirectCalls>,
+    pub(crate) certificates: Arc<ApplicationCertificates>,
 }
 
 impl ControlLink {
@@ -111,6 +118,57 @@ impl ControlLink {
                 }
             }
         }
+    }
+
+    /// Requests the applications' certificates whenever the routing table names a revision that the gateway lacks.
+    /// Runs until cancelled, apart from the routing watch, so that a slow response cannot delay a failover.
+    pub(crate) async fn follow_certificates(self: Arc<Self>) {
+        let mut tables = self.table.subscribe();
+        let mut pause = TICK;
+        let lacks_certificate = |table: &Option<Arc<CompiledTable>>| {
+            table
+                .as_ref()
+                .is_some_and(|table| !self.certificates.is_current(table))
+        };
+
+        while tables.wait_for(lacks_certificate).await.is_ok() {
+            let result = self.request_certificates().await;
+
+            // Hostnames may have changed their owner during the request, so the table is read afterwards.
+            let table = tables.borrow().clone();
+            match (result, &table) {
+                (Ok(received), Some(table)) => self.certificates.load(table, received),
+                (Ok(_), None) => {}
+                (Err(error), _) => {
+                    tracing::warn!(
+                        error = chain(&*error),
+                        "cannot read the applications' certificates"
+                    );
+                }
+            }
+
+            if lacks_certificate(&table) {
+                tokio::time::sleep(pause).await;
+                pause = CERTIFICATE_REQUEST_MAX.min(2 * pause);
+            } else {
+                pause = TICK;
+            }
+        }
+    }
+
+    async fn request_certificates(
+        &self,
+    ) -> Result<Vec<GatewayCertificate>, Box<dyn std::error::Error + Send + Sync>> {
+        let Some(HostGateway { admin, .. }) = self.host_gateway else {
+            let path = format!("/v1/gateways/{}/certificates", self.host);
+            let request = self.control.request(Method::GET, &path);
+            return Ok(request.timeout(CERTIFICATE_REQUEST_MAX).json().await?);
+        };
+
+        let url = format!("https://{admin}/v1/dmz/certificates");
+        let request = self.gateways.get(url).timeout(CERTIFICATE_REQUEST_MAX);
+        let body = request.send().await?.error_for_status()?.bytes().await?;
+        Ok(tolerant::from_slice(&body)?)
     }
 
     /// Applies an event of the routing watch, which carries a whole table or a patch. If the resulting table is newer,
@@ -190,6 +248,7 @@ impl ControlLink {
             .set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
         self.health.set_stable(&stable);
         self.canaries.update(&compiled, self.counts.threads.len());
+        self.certificates.assign(&compiled);
         self.direct.drain(&compiled, &self.probe);
         for (address, health) in new {
             tokio::spawn(probe(

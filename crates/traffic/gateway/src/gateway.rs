@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::access_log::{self, AccessLogQueue};
 use crate::calls::Edges;
 use crate::canary::CanaryCounts;
+use crate::certificates::ApplicationCertificates;
 use crate::control_link::ControlLink;
 use crate::direct::DirectCalls;
 use crate::error::Error;
@@ -116,6 +117,7 @@ impl Gateway {
         let journal = gateway.start_journal(options.response_journal.as_deref(), threads)?;
         let edges = Arc::<Edges>::default();
         let link = Arc::new(ControlLink {
+            certificates: Arc::new(ApplicationCertificates::new(certificates.acceptor())),
             direct: DirectCalls::new(&table_rx, &gateway.counts, &edges),
             control: Client::new(&options.control, &options.identity)?,
             probe: http_client(&options.identity, expect_instances(&options.identity))?,

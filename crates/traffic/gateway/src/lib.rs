@@ -23,6 +23,7 @@ mod alias;
 mod cache;
 mod calls;
 mod canary;
+mod certificates;
 mod chunked;
 mod context;
 mod control_link;

@@ -116,8 +116,13 @@ pub(crate) fn background(
         runtime.block_on(async {
             tokio::spawn(link.clone().watch());
             tokio::spawn(link.clone().report_to_all());
+            tokio::spawn(link.clone().follow_certificates());
             tokio::spawn(certificates.run());
-            tokio::spawn(admin::serve(TlsListener::mutual(admin, acceptor), metrics));
+            tokio::spawn(admin::serve(
+                TlsListener::mutual(admin, acceptor),
+                metrics,
+                link.certificates.clone(),
+            ));
 
             let _ = stopped.wait_for(|stopped| *stopped).await; // a closed channel also means shutdown
             drop(link); // workers exit when the link's table sender is dropped

@@ -8,6 +8,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_api::ConditionStatus;
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Durability;
 use dujiang_control_core::controller::Statistics;
@@ -116,6 +117,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     );
     operation_gauges(&mut registry, &app);
     key_gauges(&mut registry, &app);
+    certificate_gauge(&mut registry, &app);
     app.extension::<Statistics>().export(&mut registry);
     unit_gauges(&mut registry, &status);
     fault_gauge(&mut registry, &status);
@@ -127,6 +129,25 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         [(header::CONTENT_TYPE, dujiang_service::metrics::MEDIA_TYPE)],
         text,
     ))
+}
+
+fn certificate_gauge(registry: &mut Registry, app: &App) {
+    let cache = app.unguarded_snapshot();
+    let expiries = Gauges::<f64>::default();
+    for certificate in cache.certificates.values() {
+        let application = cache.get::<ApplicationSpec>(certificate.id());
+        if application.is_some_and(|application| application.metadata.deleted_at.is_none()) {
+            expiries
+                .get_or_create(&vec![("application", certificate.id().to_owned())])
+                .set(certificate.status.expires_at.as_duration().as_secs_f64());
+        }
+    }
+
+    registry.register(
+        "tls_certificate_expiry_timestamp_seconds",
+        "Expiry of an application's own TLS certificate",
+        expiries,
+    );
 }
 
 fn key_gauges(registry: &mut Registry, app: &App) {

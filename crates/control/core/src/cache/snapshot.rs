@@ -14,6 +14,7 @@ use dujiang_api::platform::{
 };
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
+use dujiang_api::tls_certificate::TlsCertificateSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::upgrade::{HostStage, UpgradeProgress};
 use dujiang_api::{Document, Kind, Object, Registry};
@@ -106,6 +107,8 @@ pub struct ResourceCache {
     pub units: SharedMap<UnitId, Unit>,
     /// The `DurableCache` resources, by the id of the application that each belongs to.
     pub caches: SharedMap<AppId, Object<DurableCacheSpec>>,
+    /// The `TlsCertificate` resources, by the id of the application that each belongs to.
+    pub certificates: SharedMap<AppId, Object<TlsCertificateSpec>>,
     /// The `Api` resources of all applications, by id. Their OpenAPI documents are left out.
     pub apis: SharedMap<String, Object<ApiSpec>>,
     /// The subscriptions, which each permit one consumer to call one API, by id.
@@ -429,6 +432,9 @@ impl ResourceCache {
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
             Some((DurableCacheSpec::PLURAL, name)) => {
                 replace(&mut self.caches, name.parse()?, entry)?;
+            }
+            Some((TlsCertificateSpec::PLURAL, name)) => {
+                replace(&mut self.certificates, name.parse()?, entry)?;
             }
             Some((ApiSpec::PLURAL, name)) => {
                 replace(&mut self.apis, name.to_owned(), entry)?;

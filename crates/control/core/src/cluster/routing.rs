@@ -11,8 +11,10 @@ use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::tls_certificate::TlsCertificateSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
+use dujiang_pki::covers_hostname;
+use dujiang_routing::table::{ApplicationRoute, CanaryRoute, CertificateRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 use dujiang_types::{AppId, HostId, UnitId};
 
@@ -143,7 +145,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
     });
 
     let canary = application.status.canary.as_ref();
-    let route = ApplicationRoute {
+    let mut route = ApplicationRoute {
         uid: application.metadata.uid.clone(),
         routes: spec.routes.clone(),
         canary: canary.map(|canary| CanaryRoute {
@@ -169,8 +171,10 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         cache: cache
             .get::<DurableCacheSpec>(name)
             .and_then(|durable| durable.status.route()),
+        certificate: None,
     };
     if application.metadata.deleted_at.is_none() {
+        route.certificate = certificate_route(cache, name, &route);
         return route;
     }
 
@@ -182,6 +186,28 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         is_private: true,
         ..ApplicationRoute::default()
     }
+}
+
+/// The entry for an application's own certificate; `None` if there is none, or if it covers no hostname of `route`.
+fn certificate_route(
+    cache: &ResourceCache,
+    application: &str,
+    route: &ApplicationRoute,
+) -> Option<CertificateRoute> {
+    let certificate = cache
+        .get::<TlsCertificateSpec>(application)
+        .filter(|certificate| certificate.metadata.deleted_at.is_none())?;
+    let owned = route.hostnames.iter().chain(&route.api_hostnames);
+    let hostnames: Vec<_> = owned
+        .filter(|hostname| covers_hostname(&certificate.status.names, hostname))
+        .cloned()
+        .collect();
+
+    (!hostnames.is_empty()).then(|| CertificateRoute {
+        uid: certificate.metadata.uid.clone(),
+        revision: certificate.metadata.revision,
+        hostnames,
+    })
 }
 
 /// Lists the callers that may call an application: the subscribers of its APIs, the applications of its environment
@@ -304,6 +330,10 @@ impl Outdated {
         }
 
         for id in new.caches.changed_keys(&old.caches) {
+            outdated.applications.insert(id.clone());
+        }
+
+        for id in new.certificates.changed_keys(&old.certificates) {
             outdated.applications.insert(id.clone());
         }
 

@@ -26,6 +26,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
+    registry.register::<crate::tls_certificate::TlsCertificateSpec>();
     registry.register::<crate::cache::DurableCacheSpec>();
     registry.register::<crate::rollout::RolloutSpec>();
     registry.register::<crate::deletion::TombstoneSpec>();

@@ -9,6 +9,7 @@ pub mod app_token;
 pub mod approve;
 pub mod audit;
 pub mod billing;
+pub mod certificate;
 pub mod config;
 pub mod context;
 pub mod controllers;

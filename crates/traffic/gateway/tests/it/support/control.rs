@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
+use dujiang_api::tls_certificate::GatewayCertificate;
 use dujiang_pki::{Acceptor, AllowedPeers, Identity, Role};
 use dujiang_routing::RoutingTable;
 use http::{Request, Response};
@@ -32,6 +33,7 @@ pub(crate) struct FakeControl {
 
 struct State {
     table: watch::Sender<RoutingTable>,
+    certificates: Mutex<Vec<GatewayCertificate>>,
     reports: Mutex<Vec<GatewayReport>>,
     failed_handshakes: AtomicUsize,
 }
@@ -55,6 +57,7 @@ impl FakeControl {
         let address = listener.local_addr().unwrap();
         let state = Arc::new(State {
             table: watch::Sender::new(table),
+            certificates: Mutex::default(),
             reports: Mutex::default(),
             failed_handshakes: AtomicUsize::new(0),
         });
@@ -78,6 +81,10 @@ impl FakeControl {
 
     pub(crate) fn publish(&self, table: RoutingTable) {
         self.state.table.send_replace(table);
+    }
+
+    pub(crate) fn add_certificate(&self, certificate: GatewayCertificate) {
+        self.state.certificates.lock().unwrap().push(certificate);
     }
 
     pub(crate) fn reports(&self) -> Vec<GatewayReport> {
@@ -151,6 +158,9 @@ async fn handle(
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let report: GatewayReportRequest = serde_json::from_slice(&body).unwrap();
         state.reports.lock().unwrap().push(report.report);
+    } else if path == "/v1/gateways/a/certificates" {
+        let body = serde_json::to_vec(&*state.certificates.lock().unwrap()).unwrap();
+        *response.body_mut() = Either::Left(Full::from(body));
     } else {
         *response.status_mut() = http::StatusCode::NOT_FOUND;
     }
