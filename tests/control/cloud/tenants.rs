@@ -300,3 +300,42 @@ async fn expired_environment_takes_its_resources() {
         .await;
     assert_eq!(server.get("/v1/externalsystems").await["items"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn outbound_access_needs_a_platform_approver_and_a_foreign_address() {
+    let (server, console) = start().await;
+    let registered = |address: &str| json!({"address": address, "health_port": 443});
+    let outbound =
+        |address: &str| json!({"address": address, "health_port": 443, "outbound_only": true});
+    let neighbor = "/v1/externalsystems/host?scope=emeishan/web/dev";
+    server
+        .put(neighbor, &json!({"spec": registered("192.0.2.7")}))
+        .await;
+
+    let li = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
+    let wang = signed_in(&server, console, "wang", &["approver@emei"]).await;
+    let key = "externalsystems/sms?scope=emei/web/dev";
+    assert_eq!(put(&li, key, registered("203.0.113.7")).await.0, 403);
+    for address in ["127.0.11.1", "10.42.0.1", "192.0.2.7"] {
+        assert_eq!(put(&li, key, outbound(address)).await.0, 409, "{address}");
+    }
+
+    let (status, operation) = put(&li, key, outbound("203.0.113.7")).await;
+    assert_eq!(status, 202);
+    let name = operation["metadata"]["name"].as_str().unwrap();
+    let approval = format!("/v1/operations/{name}/approve");
+    assert_eq!(
+        send(&wang, Method::POST, &approval, &json!({})).await.0,
+        403
+    );
+    let approved = server
+        .request(Method::POST, &approval)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(approved.status(), 200);
+
+    let moved = json!({"spec": registered("203.0.113.7")});
+    assert_eq!(server.try_put(neighbor, &moved).await.status(), 409);
+}

@@ -5,6 +5,7 @@
 //! may then need approval.
 
 use dujiang_access::Action;
+use dujiang_api::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -137,6 +138,17 @@ impl AdmissionStep for Authorization {
         authz
             .authorize(context.unguarded(), AuthzResource::of(kind, new))
             .await?;
+
+        // This check precedes validation, whose errors about a backend name hosts and other tenants' routes.
+        if kind.info.plural == EXTERNAL_SYSTEMS
+            && !caller.is_administrator()
+            && new.spec["outbound_only"] != true
+        {
+            return Err(ApiError::new(
+                Code::Forbidden,
+                "only the platform's administrators can register this system; set `outbound_only: true` to request outbound access",
+            ));
+        }
 
         let is_changed = |field: &&&str| {
             let pointer = format!("/{}", field.replace('.', "/"));

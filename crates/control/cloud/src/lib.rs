@@ -16,6 +16,7 @@ mod inventory;
 mod keys;
 mod metrics;
 mod offers;
+mod outbound_access;
 mod ovn;
 mod reconcile;
 mod terminal;
@@ -35,6 +36,9 @@ pub use crate::keys::CloudKeys;
 pub fn register(extensions: &mut Extensions, keys: CloudKeys) {
     extensions.state(keys);
     dujiang_iaas::kinds::register(&mut extensions.kinds);
+    extensions
+        .admission
+        .push(Box::new(outbound_access::OutboundAdmission));
     extensions
         .admission
         .push(Box::new(admission::CloudAdmission));

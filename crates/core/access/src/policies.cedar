@@ -256,6 +256,16 @@ permit (
 )
 when { principal in [Role::"tenant-admin", Role::"administrator"] && resource.class == "tenant-policy" };
 
+// They also request outbound access. Admission limits them to systems with `outbound_only`, and requires the approval
+// of one of the platform's approvers.
+@id("outbound-access")
+permit (
+    principal,
+    action in [Action::"resources.write", Action::"resources.delete"],
+    resource
+)
+when { principal in [Role::"tenant-admin", Role::"administrator"] && resource.kind == "externalsystems" };
+
 // Members belong to a whole tenant, so a role in one of its projects does not suffice. The API server separately
 // confines their roles to that tenant.
 @id("members")

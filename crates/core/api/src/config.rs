@@ -41,6 +41,9 @@ pub struct SettingsSpec {
     /// By tenant, the addresses of the PostgreSQL servers from which it may import online.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub import_sources: BTreeMap<String, Vec<AddressRange>>,
+    /// By tenant, the private networks to which the tenant may request outbound access. Public addresses need no entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub outbound_networks: BTreeMap<String, Vec<AddressRange>>,
     /// The OpenID Connect provider through which users sign in to the console.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<OidcConfig>,

@@ -36,7 +36,7 @@ pub mod kind;
 pub mod kinds;
 pub mod member;
 pub mod migration;
-mod network;
+pub mod network;
 pub mod object_store;
 pub mod operation;
 pub mod ownership;

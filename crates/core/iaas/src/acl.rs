@@ -14,7 +14,9 @@ use ipnet::Ipv4Net;
 
 use crate::application_flows::database_of;
 use crate::database_proxies::host_address;
-use crate::flow::{Peer, Rule, address_of, destinations, grants, nat_addresses, resolve, systems};
+use crate::flow::{
+    Peer, Rule, address_of, destinations, grants, inbound_systems, nat_addresses, resolve,
+};
 use crate::frontend::Frontend;
 use crate::inventory::Inventory;
 use crate::kinds::{Endpoint, MachineSpec, Protocol, network_of};
@@ -228,6 +230,6 @@ pub(crate) fn sources(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net
         .filter_map(|host| host_address(inventory, host))
         .map(Ipv4Net::from)
         .chain(nat_addresses(inventory, endpoint))
-        .chain(systems(inventory, endpoint))
+        .chain(inbound_systems(inventory, endpoint))
         .collect()
 }

@@ -93,11 +93,30 @@ pub(crate) fn frontends<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Ve
 /// The address ranges of the external systems that one end of a flow rule covers: the named system, or all systems of
 /// an environment. Empty for any other end.
 pub(crate) fn systems(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
+    system_specs(inventory, endpoint)
+        .into_iter()
+        .map(ExternalSystemSpec::network)
+        .collect()
+}
+
+/// The address ranges of [`systems`] from which connections may come. Systems with `outbound_only` are left out.
+pub(crate) fn inbound_systems(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
+    system_specs(inventory, endpoint)
+        .into_iter()
+        .filter(|system| !system.outbound_only)
+        .map(ExternalSystemSpec::network)
+        .collect()
+}
+
+fn system_specs<'a>(
+    inventory: &'a Inventory,
+    endpoint: &'a Endpoint,
+) -> Vec<&'a ExternalSystemSpec> {
     match resolve(inventory, endpoint) {
         Some(Peer::Environment) => within(&inventory.external_systems, &endpoint.environment)
-            .map(|system| system.spec.network())
+            .map(|system| &system.spec)
             .collect(),
-        Some(Peer::System(system)) => vec![system.network()],
+        Some(Peer::System(system)) => vec![system],
         _ => Vec::new(),
     }
 }

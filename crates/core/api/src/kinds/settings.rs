@@ -37,6 +37,7 @@ impl Kind for SettingsSpec {
         "approve_moves",
         "policies",
         "import_sources",
+        "outbound_networks",
         "oidc",
         "console",
         "certificates",

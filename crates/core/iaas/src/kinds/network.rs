@@ -93,6 +93,9 @@ pub struct ExternalSystemSpec {
     /// Makes the external system a backend, to which the gateways forward requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<BackendSpec>,
+    /// Allows only connections to the system. A tenant's administrator can request such a system, and the platform's approvers decide.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outbound_only: bool,
     /// Free text for operators.
     #[serde(default)]
     pub description: String,
@@ -131,7 +134,7 @@ impl Kind for ExternalSystemSpec {
         ApplicationSpec::PLURAL,
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
-    // Only the platform's administrators can vouch for who owns an address.
+    // Only the platform's staff can vouch for who owns an address, so a tenant's approvers do not decide.
     const ACCESS: AccessClass = AccessClass::TenantAccount;
     const PART_OF: &'static [&'static str] = &["environments"];
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
@@ -160,10 +163,16 @@ impl Kind for ExternalSystemSpec {
         validate_text("spec.description", &new.spec.description, errors);
         errors.range("spec.health_port", new.spec.health_port, 1..=65_535);
         if let Some(length) = new.spec.prefix_length {
-            errors.range("spec.prefix_length", u16::from(length), 8..=32);
+            let shortest = if new.spec.outbound_only { 24 } else { 8 };
+            errors.range("spec.prefix_length", u16::from(length), shortest..=32);
         }
         if let Some(backend) = &new.spec.backend {
-            backend.validate(new.spec.address.into(), others, errors);
+            // The errors of a backend name other tenants' routes, so a tenant's request must not get that far.
+            if new.spec.outbound_only {
+                errors.add("spec.backend", "cannot be combined with `outbound_only`");
+            } else {
+                backend.validate(new.spec.address.into(), others, errors);
+            }
         }
     }
 }

@@ -330,3 +330,17 @@ fn pods_have_no_flows_with_machines() {
     let acl = Acl::of(&cloud.inventory, &cloud.inventory.machines[&id(target)]);
     assert!(!acl.summary().concat().contains("10.9.0.1"));
 }
+
+#[test]
+fn outbound_only_system_cannot_connect_to_machines() {
+    let mut cloud = cloud();
+    let system = "emei/web/dev/sms";
+    cloud.put(
+        "ExternalSystem",
+        system,
+        json!({"address": "192.0.2.7", "health_port": 443, "outbound_only": true}),
+    );
+
+    assert!(passes(&cloud, MACHINES[0], system, 443));
+    assert!(!passes(&cloud, system, MACHINES[0], 443));
+}
