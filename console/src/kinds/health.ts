@@ -2,7 +2,7 @@
 import type { Condition, ProvisionStatus, UnitView } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { t } from '../i18n/index.svelte';
-import { INSTANCE_TONES, rolloutOf } from '../model/application';
+import { INSTANCE_TONES, rolloutOf, singletonOf } from '../model/application';
 import { PROVISION_TONES, isHostLost } from '../model/cloud';
 import { type Resource, resolvePointer } from '../model/resource';
 import { idOf } from '../model/scope';
@@ -27,8 +27,9 @@ export function applicationHealth(id: string): Health {
   const instances = live.instances.filter(({ application }) => application === id);
   const ready = instances.filter(({ state }) => state === 'ready').length;
   const failed = rollout === 'failed';
+  const isSingletonDown = resource && singletonOf(resource)?.ready === false;
   return {
-    tone: ready === 0 ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
+    tone: ready === 0 || isSingletonDown ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
     text: t().instances.ready(ready, instances.length) + (failed ? ` · ${t().rollout.states.failed}` : ''),
   };
 }

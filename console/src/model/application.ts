@@ -35,13 +35,23 @@ const FIRST_WORKER = 64;
 /** A process's instances per host; 0 unless it is a worker. */
 export const workerCount = (name: string, { schedule, instances }: ProcessSpec) => (name === 'release' || schedule ? 0 : (instances ?? 1));
 
-/** The numbers of a set's web instances and workers. */
-function instanceNumbers({ spec, status }: Application, set: InstanceSet | undefined): number[] {
-  const { command, processes } = status.revisions?.find(({ number }) => number === set?.revision)?.template ?? spec;
-  const workers = Object.entries(processes ?? {}).reduce((sum, [name, process]) => sum + workerCount(name, process), 0);
+/** The numbers of a set's web instances and workers in a data center. Only the data center with the lease has the singletons. */
+function instanceNumbers({ spec, status }: Application, dc: string, set: InstanceSet | undefined): number[] {
+  const { command, processes, singleton } = status.revisions?.find(({ number }) => number === set?.revision)?.template ?? spec;
+  const hasLease = status.placement?.[status.singleton?.host ?? '']?.dc === dc;
   const range = (offset: number, length: number) => Array.from({ length }, (_, index) => offset + (set?.first ?? 0) + index);
-  return [...range(0, command ? spec.instances : 0), ...range(FIRST_WORKER, workers)];
+
+  const numbers = range(0, command && (hasLease || !singleton) ? spec.instances : 0);
+  let offset = FIRST_WORKER;
+  for (const [name, process] of Object.entries(processes ?? {})) {
+    if (hasLease || !process.singleton) numbers.push(...range(offset, workerCount(name, process)));
+    offset += workerCount(name, process);
+  }
+  return numbers;
 }
+
+/** The state of an application's singletons. The status outlasts the last singleton, but the target revision does not. */
+export const singletonOf = ({ status }: Application) => (status.target_revision ? status.singleton : undefined);
 
 const UNREPORTED: Pick<AgentView, 'reporting' | 'instances'> = { reporting: false, instances: {} };
 
@@ -58,7 +68,7 @@ export function listInstances(status: Status, applications: Record<string, Appli
       const { spec, status } = resource;
       if (!spec.data_centers?.includes(dc)) continue;
       const sets = status.data_centers?.[dc];
-      const namesOf = (set?: InstanceSet) => instanceNumbers(resource, set).map((number) => `${application}-${number}`);
+      const namesOf = (set?: InstanceSet) => instanceNumbers(resource, dc, set).map((number) => `${application}-${number}`);
       for (const name of namesOf(sets?.serving)) if (!reported.has(name)) names.add(name);
       for (const name of sets?.idle ? namesOf(sets.idle) : []) idle.add(name);
     }

@@ -3,3 +3,4 @@
 mod assignments;
 mod buckets;
 mod caches;
+pub(crate) mod stateful;

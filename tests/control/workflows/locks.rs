@@ -61,6 +61,7 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
     (WAVES, WAVES, ""),
     ("drain-member undrain-member", POOLS, POOLS),
     ("restart", "restart", "restart"),
+    ("backup-volume", "backup-volume", ""),
     ("rollout", "rollout", "rollout"),
     (
         "emergency-rollout",
@@ -87,7 +88,7 @@ fn params(kind: &str) -> Value {
         }
         "upgrade-database" => json!({"database": UNIT, "version": "18.6"}),
         "restore" | "delete-copy" => json!({"database": UNIT, "copy": "old"}),
-        "restore-application" | "restart" => json!({"application": "shop"}),
+        "restore-application" | "restart" | "backup-volume" => json!({"application": "shop"}),
         "move" | "force-promote" => json!({"unit": UNIT, "to": "b"}),
         "failover" => json!({"unit": UNIT, "from": "a"}),
         "restart-primary" => json!({"unit": UNIT, "dc": "a"}),

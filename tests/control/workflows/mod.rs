@@ -12,6 +12,7 @@ const COVERED: &[&[&str]] = &[
     crate::applications::workflows::KINDS,
     crate::cloud::workflows::KINDS,
     crate::databases::workflows::KINDS,
+    crate::hosts::stateful::KINDS,
     crate::delivery::workflows::KINDS,
     crate::databases::imports::KINDS,
     crate::apiserver::key_workflows::KINDS,

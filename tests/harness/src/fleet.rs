@@ -172,6 +172,7 @@ impl Fleet {
             instances: BTreeMap::new(),
             renew,
             caches: BTreeMap::new(),
+            singletons: BTreeMap::new(),
             replica_stats: BTreeMap::new(),
             keys: KeyReport::default(),
             host: None,

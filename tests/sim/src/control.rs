@@ -109,6 +109,7 @@ impl World {
         }
 
         let reply = AgentReply {
+            singletons: BTreeMap::new(),
             is_leader: true,
             leases,
             revision: self.control.store.revision,

@@ -235,6 +235,7 @@ impl World {
         }
 
         let report = AgentReport {
+            singletons: BTreeMap::new(),
             dc: dc_name,
             unassigned_units: Vec::new(),
             member: None,

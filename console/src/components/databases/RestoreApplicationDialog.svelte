@@ -1,5 +1,6 @@
 <!-- Requests the restore of an application to a time, from its own backups or from those of another environment. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
@@ -15,6 +16,7 @@
   let fenced = $state('');
   let withoutReplaced = $state(false);
   let keepSchema = $state(false);
+  let keepVolume = $state(false);
 
   async function submit() {
     const operation = await starter.start('restore-application', {
@@ -24,6 +26,7 @@
       source: source || null,
       without_replaced: withoutReplaced,
       keep_schema: keepSchema,
+      ...(keepVolume && { keep_volume: true }),
       fenced: fenced.split(/[\s,，]+/).filter(Boolean),
     });
     navigate(pathTo('operations', operation.metadata.name));
@@ -37,4 +40,7 @@
   <label>{t().backups.fenced}<input autocapitalize="none" spellcheck="false" bind:value={fenced} /></label>
   <label><input type="checkbox" bind:checked={withoutReplaced} />{t().backups.withoutReplaced}</label>
   <label><input type="checkbox" bind:checked={keepSchema} />{t().backups.keepSchema}</label>
+  {#if live.applications[application]?.spec.volume}
+    <label><input type="checkbox" bind:checked={keepVolume} />{t().backups.keepVolume}</label>
+  {/if}
 </FormDialog>

@@ -20,7 +20,7 @@
         <th class="nowrap">{name}</th>
         <td><code>{process.command.join(' ')}</code></td>
         <td class="nowrap">{process.schedule}</td>
-        <td class="number">{workerCount(name, process) || ''}</td>
+        <td class="number">{process.singleton ? t().rollout.singleton : workerCount(name, process) || ''}</td>
       {/snippet}
     </Table>
   </Section>

@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Application } from '../../api/generated';
   import { serverText, t } from '../../i18n/index.svelte';
-  import { ROLLOUT_TONES, rolloutOf } from '../../model/application';
+  import { ROLLOUT_TONES, rolloutOf, singletonOf } from '../../model/application';
   import { formatTime } from '../../model/format';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -10,6 +10,7 @@
   let { application }: { application: Application } = $props();
 
   const { state, cause, logs, since } = $derived(rolloutOf(application));
+  const singleton = $derived(singletonOf(application));
 </script>
 
 <Section title={t().rollout.title}>
@@ -18,6 +19,13 @@
     <StatusLabel tone={ROLLOUT_TONES[state]}>{t().rollout.states[state]}</StatusLabel>
     <span>{serverText(cause)}</span>
   </p>
+  {#if singleton}
+    <p class="toolbar">
+      <StatusLabel tone={singleton.ready ? 'ok' : 'critical'}>{t().rollout.singleton} · {t().instances.states[singleton.ready ? 'ready' : 'unready']}</StatusLabel>
+      <span>{singleton.host}</span>
+      {#if singleton.reason}<span>{serverText(singleton.reason)}</span>{/if}
+    </p>
+  {/if}
   {#if application.status.placement_error}
     <p class="toolbar">
       <StatusLabel tone="warning">{t().fields.placement_error}</StatusLabel>

@@ -94,6 +94,7 @@ export const messages = {
     settings: 'Settings',
     objectstores: 'Object store',
     buckets: 'Buckets',
+    replicatedvolumes: 'Replicated volumes',
     rollouts: 'Rollouts',
     tlscertificates: 'TLS certificates',
     pipelinesecrets: 'Pipeline secrets',

@@ -15,6 +15,7 @@ export const messages = {
     dailyRequests: 'Requests in 24 h',
   },
   rollout: {
+    singleton: 'Singleton',
     title: 'Rollout',
     states: { complete: 'Rollout complete', progressing: 'Rollout in progress', failed: 'Rollout failed' },
   },

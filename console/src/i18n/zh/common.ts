@@ -94,6 +94,7 @@ export const messages = {
     settings: '平台设置',
     objectstores: '对象存储',
     buckets: '存储桶',
+    replicatedvolumes: '多副本卷',
     rollouts: '灰度发布',
     tlscertificates: 'TLS 证书',
     pipelinesecrets: '流水线密钥',

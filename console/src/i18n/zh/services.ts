@@ -15,6 +15,7 @@ export const messages = {
     dailyRequests: '24 小时请求数',
   },
   rollout: {
+    singleton: '单例进程',
     title: '滚动更新',
     states: { complete: '更新完成', progressing: '更新中', failed: '更新失败' },
   },

@@ -11,6 +11,7 @@ pub mod handlers;
 pub mod http;
 mod isolation;
 pub mod layout;
+pub mod lease_file;
 pub mod lease_thread;
 pub mod logging;
 pub mod metrics;
@@ -22,6 +23,7 @@ pub mod sandbox;
 pub mod shares;
 mod sync;
 pub mod trash;
+pub mod watchdog;
 
 pub use isolation::{isolated, isolated_with_stack};
 pub use sync::{lock, shutdown_signal};

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::bucket::BucketSpec;
+use dujiang_api::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind, Object};
+use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::approval::Requirement;
 use dujiang_control_core::cache::Reader;
@@ -33,7 +35,20 @@ impl AdmissionStep for ApplicationAdmission {
         let reader = &context.reader;
         let caller = request.caller;
         let old = request.old.as_ref();
-        check_bucket(reader, request.new.as_ref(), old)?;
+        check_storage::<BucketSpec>(reader, request.new.as_ref(), old)?;
+        check_storage::<ReplicatedVolumeSpec>(reader, request.new.as_ref(), old)?;
+        if let Some(new) = request
+            .new
+            .as_ref()
+            .filter(|new| new.kind == ApplicationSpec::KIND)
+        {
+            let old = old.and_then(|old| typed(old).ok()).map(|old| old.spec);
+            check_platform_support(
+                context.unguarded(),
+                &typed::<ApplicationSpec>(new)?.spec,
+                old.as_ref(),
+            )?;
+        }
 
         if let (Some(old), None) = (old, &request.new)
             && !caller.has_certificate()
@@ -130,33 +145,72 @@ pub fn check_routes(new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> Api
     Ok(())
 }
 
-/// Refuses an application that newly declares a bucket while the platform has no object store. Also refuses the
-/// deletion of a bucket that its application still declares.
-fn check_bucket(reader: &Reader, new: Option<&Document>, old: Option<&Document>) -> ApiResult<()> {
+/// Refuses an application that newly declares a bucket or a volume while the platform has no object store. Also refuses
+/// the deletion of a bucket or a volume that its application still declares.
+fn check_storage<K: BucketBacked>(
+    reader: &Reader,
+    new: Option<&Document>,
+    old: Option<&Document>,
+) -> ApiResult<()> {
+    let field = K::FIELD;
     let declares_bucket = |document: &Document| {
-        document.kind == ApplicationSpec::KIND && !document.spec["bucket"].is_null()
+        document.kind == ApplicationSpec::KIND && !document.spec[field].is_null()
     };
 
     if new.is_some_and(declares_bucket)
         && !old.is_some_and(declares_bucket)
         && reader.get::<ObjectStoreSpec>(OBJECT_STORE).is_none()
     {
-        return Err(ApiError::invalid(
-            "spec.bucket: the platform has no ObjectStore; ask an administrator to apply one, such as examples/storage.yaml",
-        ));
+        return Err(ApiError::invalid(format!(
+            "spec.{field}: the platform has no ObjectStore; ask an administrator to apply one, such as examples/storage.yaml"
+        )));
     }
 
     if let (None, Some(bucket)) = (new, old)
-        && bucket.kind == BucketSpec::KIND
+        && bucket.kind == K::KIND
         && reader
             .get::<ApplicationSpec>(bucket.id())
-            .is_some_and(|application| application.declared_bucket().is_some())
+            .is_some_and(|application| K::declared_by(application).is_some())
     {
         let name = bucket.name();
         let detail = format!(
-            "{name} is in use by applications/{name}; deploy that without `bucket` first, or delete it"
+            "{name} is in use by applications/{name}; deploy that without `{field}` first, or delete it"
         );
         return Err(ApiError::new(Code::Rejected, detail));
+    }
+    Ok(())
+}
+
+/// Refuses the fields of an application that the platform cannot honor at present.
+fn check_platform_support(
+    cluster: &Cluster,
+    spec: &ApplicationSpec,
+    old: Option<&ApplicationSpec>,
+) -> ApiResult<()> {
+    let cache = cluster.unguarded_snapshot();
+    let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
+    if spec.volume.is_some() && store.is_none_or(|store| store.spec.s3.is_some()) {
+        return Err(ApiError::invalid(
+            "spec.volume: needs an ObjectStore on SeaweedFS; ask an administrator to apply one, such as examples/storage.yaml",
+        ));
+    }
+
+    // Version 0.1 ignores these fields. For example, its agents would run a singleton on every host.
+    let features = |spec: &ApplicationSpec| {
+        [
+            spec.volume.is_some(),
+            spec.template().needs_lease(),
+            spec.database_options.ctype.is_some(),
+        ]
+    };
+    let mut changes = features(spec)
+        .into_iter()
+        .zip(old.map(features).unwrap_or_default());
+    if cluster.is_platform_upgrading() && changes.any(|(is_used, was_used)| is_used && !was_used) {
+        return Err(ApiError::new(
+            Code::Rejected,
+            "a singleton, a volume or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
+        ));
     }
     Ok(())
 }

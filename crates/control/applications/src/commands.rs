@@ -19,8 +19,6 @@ pub const STEP_TIMEOUT_S: u64 = TIMEOUT_S_MAX as u64 + 3_600;
 /// How long a command may wait for a host and for its bindings, such as its database endpoint, before the operation
 /// fails.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
-/// After this long without a report of its host, the outcome of a command is unknown.
-const HOST_TIMEOUT_MS: u64 = 60_000;
 
 /// A command that an operation runs at most once on one of an application's hosts, with access to the application's
 /// database and other services.
@@ -80,7 +78,7 @@ impl Command<'_> {
             TaskState::Succeeded(output) => serde_json::from_value(output).map(Some).map_err(ApiError::internal),
             TaskState::Failed(cause) => Err(rejected(format!("the command failed: {cause}"))),
             TaskState::Blocked(reason) if reason != tasks::UNREACHABLE => wait_to_start(cluster, operation, &reason).map(|()| None),
-            TaskState::Blocked(_) if is_lost(cluster, &chosen) => Err(rejected(
+            TaskState::Blocked(_) if tasks::is_lost(cluster, &chosen) => Err(rejected(
                 "the command's host is unreachable, so its outcome is unknown; check its effect before you repeat it".to_owned(),
             )),
             TaskState::Blocked(_) | TaskState::Running(_) => Ok(None),
@@ -99,14 +97,14 @@ impl Command<'_> {
         let hosts = self.application.status.placement.keys();
         hosts
             .filter(|host| cluster.is_reporting(host))
+            .filter(|host| {
+                self.template
+                    .volume
+                    .is_none_or(|volume| self.application.status.mounts_on(host, volume))
+            })
             .min_by_key(|host| Some(*host) != home)
             .cloned()
     }
-}
-
-fn is_lost(cluster: &Cluster, host: &HostId) -> bool {
-    let reported_at = cluster.observed().agents.get(host).map(|seen| seen.at);
-    reported_at.map_or_else(|| cluster.now_ms(), |at| cluster.age_ms(at)) > HOST_TIMEOUT_MS
 }
 
 /// Records in the operation's log why its command has not started yet, once for each distinct `reason`. Fails when the

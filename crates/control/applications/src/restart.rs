@@ -5,6 +5,7 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::command::RestartApplication;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::process::START_TIMEOUT_S_MAX;
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -30,7 +31,8 @@ impl Workflow for RestartWorkflow {
 
     const STEPS: &'static [Step<RestartStep>] = &[
         Step::new(RestartStep::Start, "start").timeout_s(60),
-        Step::new(RestartStep::Finalize, "finalize").timeout_s(1_800),
+        Step::new(RestartStep::Finalize, "finalize")
+            .timeout_s(1_800 + 3 * START_TIMEOUT_S_MAX as u64),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::ApplicationsRestart);

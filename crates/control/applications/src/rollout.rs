@@ -16,16 +16,14 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::instances::{
-    ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, UPDATED,
+    ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
+    UPDATED,
 };
 use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};
-use jiff::{SignedDuration, Timestamp};
-
-/// Instances that are not ready this long after their start are reported as failed. The rollout continues if they become ready.
-const READINESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+use jiff::Timestamp;
 
 /// What one host last reported about an application's instances, and whether the host's gateway has the current routing
 /// table.
@@ -86,8 +84,12 @@ pub(crate) fn advance(
         .as_ref()
         .map(|canary| canary.revision)
         .filter(|candidate| *candidate != revision);
+    status.target_revision = status
+        .needs_lease()
+        .then_some(candidate.unwrap_or(revision));
     let rollout = Rollout {
         application,
+        all_hosts: hosts,
         revision: candidate.unwrap_or(revision),
         previous: previous.as_ref(),
         now,
@@ -134,7 +136,11 @@ pub(crate) fn advance(
         .unwrap_or_else(|| {
             (
                 ConditionStatus::True,
-                format!("revision {revision} runs in all data centers"),
+                if spec.singleton {
+                    format!("revision {revision} is deployed as a singleton")
+                } else {
+                    format!("revision {revision} runs in all data centers")
+                },
             )
         });
     let since = previous
@@ -147,6 +153,13 @@ pub(crate) fn advance(
         since,
     }];
     status.observed_generation = generation;
+
+    remove_unused_revisions(&mut status, revision, candidate);
+    status
+}
+
+/// Keeps only the revisions that have instances, the `revision` of the spec, and the `candidate` of a canary.
+fn remove_unused_revisions(status: &mut ApplicationStatus, revision: u64, candidate: Option<u64>) {
     let sets = || {
         status
             .data_centers
@@ -158,7 +171,6 @@ pub(crate) fn advance(
             || Some(kept.number) == candidate
             || sets().any(|set| set.revision == kept.number)
     });
-    status
 }
 
 /// Explains why the rollout skips a data center. Workflows do not wait for that data center if the text starts with "no
@@ -196,6 +208,8 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
         observed_generation: application.metadata.generation,
         last_revision: application.status.last_revision,
         flows: application.status.flows.clone(),
+        // The lease must end before the singletons start again.
+        singleton: application.status.singleton.clone(),
         conditions: vec![Condition {
             kind: UPDATED.to_owned(),
             status: ConditionStatus::False,
@@ -253,6 +267,7 @@ pub(crate) fn update_endpoints(
 }
 
 struct Rollout<'a> {
+    all_hosts: &'a BTreeMap<DcId, Vec<HostState>>,
     application: &'a Application,
     revision: u64,
     previous: Option<&'a Condition>,
@@ -310,6 +325,27 @@ impl Rollout<'_> {
         }
     }
 
+    /// Describes the host that `set` lacks for its singletons or its volume. Without that host, the set has no instance
+    /// that could fail, and would count as ready.
+    fn missing_host(&self, set: InstanceSet) -> Option<String> {
+        let status = &self.application.status;
+        let template = status.template(set.revision)?;
+        let is_suitable = |host: &HostState| {
+            (!template.needs_lease() || status.singleton_host() == Some(&host.name))
+                && template
+                    .volume
+                    .is_none_or(|volume| status.mounts_on(&host.name, volume))
+        };
+        if self.all_hosts.values().flatten().any(is_suitable) {
+            return None;
+        }
+
+        Some(match &status.placement_error {
+            Some(cause) => format!("a host: {cause}"),
+            None => "a host".to_owned(),
+        })
+    }
+
     /// Returns the status and reason for the application's condition if an instance of `set` is not ready on some host.
     /// Returns `None` if all instances are ready.
     fn not_ready(
@@ -318,16 +354,22 @@ impl Rollout<'_> {
         set: InstanceSet,
         hosts: &[HostState],
     ) -> Option<(ConditionStatus, String)> {
-        let numbers = self.application.instance_numbers(dc, set);
+        if let Some(missing) = self.missing_host(set) {
+            return Some((
+                ConditionStatus::Unknown,
+                format!("revision {} is waiting for {missing}", set.revision),
+            ));
+        }
+
         let instances = hosts.iter().flat_map(|host| {
             let report = |number| {
                 host.instances
                     .get(&number)
                     .filter(|report| report.revision == set.revision)
             };
-            numbers
-                .iter()
-                .copied()
+            self.application
+                .instance_numbers(&host.name, set)
+                .into_iter()
                 .map(move |number| (host, number, report(number)))
         });
         let waiting = instances.filter(|(.., report)| report.is_none_or(|report| !report.ready));
@@ -349,8 +391,12 @@ impl Rollout<'_> {
         {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
+        let template = self.application.status.template(set.revision);
+        let start_timeout = template
+            .map(InstanceTemplate::start_timeout)
+            .unwrap_or_default();
         let is_late = self.previous.is_some_and(|condition| {
-            condition.reason == starting && condition.since + READINESS_TIMEOUT < self.now
+            condition.reason == starting && condition.since + start_timeout < self.now
         });
         let late = || {
             format!(
@@ -390,6 +436,7 @@ mod tests {
     use dujiang_api::platform::ApplicationSpec;
     use dujiang_api::report::Dependency;
     use dujiang_api::rollout::RolloutSpec;
+    use jiff::SignedDuration;
     use serde_json::json;
 
     use super::*;
@@ -477,6 +524,7 @@ mod tests {
                         log_tail: None,
                         isolation: None,
                         database_clients: None,
+                        written_files: Vec::new(),
                         waiting: false,
                         failure: (self.command(set) == "crash")
                             .then(|| format!("exited at {}", self.now)),

@@ -25,6 +25,7 @@ mod replication;
 mod scheduler;
 mod secret_rotation;
 mod sources;
+mod volumes;
 mod workflows;
 
 use std::sync::Arc;
@@ -61,6 +62,12 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     dump_relay::routes(&mut extensions.routes);
     extensions.state(dump_relay::DumpRelays::default());
     workflows::register(&mut extensions.workflows);
+    extensions
+        .workflows
+        .register::<volumes::backup::BackupVolumeWorkflow>();
+    extensions.controller(Settings::new("volume-backups"), |_| {
+        volumes::schedule::VolumeBackupScheduler
+    });
     extensions.controller(Settings::new(catalog::NAME), |_| catalog::Catalog);
     extensions.controller(Settings::new(recorder::NAME), |_| recorder::Recorder);
     extensions.controller(Settings::new("platform-restore"), |_| {

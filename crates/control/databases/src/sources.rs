@@ -30,11 +30,7 @@ fn writer(cluster: &Cluster, source: &BackupSource) -> Option<Unit> {
 /// returned.
 pub(crate) async fn request_verification(cluster: &Cluster, source: &BackupSource) {
     // During a platform upgrade, the primary's agent may not know the command.
-    let is_upgrading = cluster
-        .unguarded_snapshot()
-        .platform_version
-        .as_ref()
-        .is_some_and(|version| version.target.is_some());
+    let is_upgrading = cluster.is_platform_upgrading();
     let Some(unit) = writer(cluster, source) else {
         return;
     };

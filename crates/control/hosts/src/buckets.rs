@@ -1,17 +1,18 @@
-//! The bucket controller: creates the buckets that applications declare, records what the S3 gateways observe, and has a
-//! deleted bucket erased when its retention period ends.
+//! The bucket controller: creates the buckets and volumes that applications declare, records what the S3 gateways
+//! observe, and has a deleted bucket or volume erased when its retention period ends.
 
 use std::time::Duration;
 
-use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, BucketUsage};
+use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, BucketUsage, storage_uid};
 use dujiang_api::deletion::RETENTION_FINALIZER;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::{Condition, ConditionStatus, Kind as _, Resource};
+use dujiang_api::replicated_volume::{MOUNT_PROCESS, ReplicatedVolumeSpec};
+use dujiang_api::{Condition, ConditionStatus, Kind as _, Object, Resource};
 use dujiang_assignment::{BucketReport, StorageReport};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;
-use dujiang_control_core::cache::transaction;
+use dujiang_control_core::cache::{ResourceCache, transaction};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_control_core::deletion::{DependencyGraph, PURGE_FINALIZER};
 use dujiang_control_core::error::ApiResult;
@@ -20,7 +21,7 @@ use dujiang_types::HostId;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::keys::AssignmentKeys;
-use crate::reports::work_report;
+use crate::reports::{instance_fault, work_report};
 use crate::storage_keys;
 
 /// The names of the status conditions that the object store and each bucket report, in the order in which they are
@@ -48,29 +49,98 @@ impl Controller for BucketController {
             let cache = cluster.unguarded_snapshot();
             let declaring = cache
                 .list::<ApplicationSpec>()
-                .filter(|application| application.declared_bucket().is_some());
+                .filter(|application| uses_store(application));
             queue.add(SINGLETON);
             queue.add_all(declaring.map(Resource::id));
             queue.add_all(cache.list::<BucketSpec>().map(Resource::id));
+            queue.add_all(cache.list::<ReplicatedVolumeSpec>().map(Resource::id));
         }
 
         let application = event.written::<ApplicationSpec>();
         queue.add_all(
             application
-                .filter(|application| application.declared_bucket().is_some())
+                .filter(|application| uses_store(application))
                 .map(Resource::id),
         );
         queue.add_all(event.changed::<BucketSpec>());
+        queue.add_all(event.changed::<ReplicatedVolumeSpec>());
     }
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         if key == SINGLETON {
             export_metrics(cluster);
-            reconcile_store(cluster).await
-        } else {
-            transaction(|| reconcile_bucket(cluster, key)).await
+            return reconcile_store(cluster).await;
         }
+
+        let bucket = transaction(|| reconcile_bucket::<BucketSpec>(cluster, key)).await?;
+        let volume = transaction(|| reconcile_bucket::<ReplicatedVolumeSpec>(cluster, key)).await?;
+        Ok(bucket
+            .into_iter()
+            .chain(volume)
+            .min()
+            .map_or(Action::Done, Action::RequeueAfter))
     }
+}
+
+fn uses_store(application: &Application) -> bool {
+    application.declared_bucket().is_some() || application.declared_volume().is_some()
+}
+
+/// The part of the conditions that differs between a bucket and a volume.
+trait Conditions: BucketBacked {
+    /// The reason of the condition `Ready` after a deletion.
+    const DELETED: &'static str;
+
+    /// Corrects the conditions that follow from the state of the object store alone.
+    fn refine(_: &Cluster, _: &Object<Self>, _: &mut [(ConditionStatus, String); 2]) {}
+}
+
+impl Conditions for BucketSpec {
+    const DELETED: &'static str = "deleted; declare `bucket` again to restore it";
+}
+
+impl Conditions for ReplicatedVolumeSpec {
+    const DELETED: &'static str = "deleted; declare `volume` again to restore it";
+
+    fn refine(
+        cluster: &Cluster,
+        volume: &Object<Self>,
+        [ready, replicated]: &mut [(ConditionStatus, String); 2],
+    ) {
+        if replicated.0 == ConditionStatus::True {
+            "closed or synced files are in two data centers; a crash loses other writes, and the loss of a region can lose any file".clone_into(&mut replicated.1);
+        }
+        if ready.0 != ConditionStatus::True {
+            return;
+        }
+
+        *ready = match mount_fault(cluster, volume) {
+            Some(fault) => (ConditionStatus::False, fault),
+            None => (ConditionStatus::True, "mounted and writable".to_owned()),
+        };
+    }
+}
+
+/// The reason why a volume cannot be written on a reporting host that should mount the volume.
+fn mount_fault(cluster: &Cluster, volume: &Object<ReplicatedVolumeSpec>) -> Option<String> {
+    let cache = cluster.unguarded_snapshot();
+    let mut hosts = Vec::new();
+    if let Some(Application { status, .. }) = cache.get::<ApplicationSpec>(volume.id()) {
+        hosts.extend(
+            status
+                .placement
+                .keys()
+                .filter(|host| status.mounts_on(host, volume.spec) && cluster.is_reporting(host)),
+        );
+    }
+    if hosts.is_empty() {
+        return Some("no reporting host mounts the volume".to_owned());
+    }
+
+    let name = format!("{}-{MOUNT_PROCESS}", volume.id());
+    hosts
+        .into_iter()
+        .find_map(|host| instance_fault(cluster, host, &name))
 }
 
 /// What the hosts of the object store currently report, from which the conditions of the store and of a bucket are
@@ -189,7 +259,7 @@ type Verdict = (ConditionStatus, &'static str);
 
 fn conditions(
     old: &[Condition],
-    verdicts: [Verdict; 2],
+    verdicts: [(ConditionStatus, impl AsRef<str>); 2],
     details: &[String],
     now: Timestamp,
 ) -> Vec<Condition> {
@@ -198,7 +268,7 @@ fn conditions(
         let unchanged = old
             .iter()
             .find(|old| old.kind == kind && old.status == status);
-        let mut reasons = vec![summary];
+        let mut reasons = vec![summary.as_ref()];
         reasons.extend(details.iter().map(String::as_str));
 
         conditions.push(Condition {
@@ -240,16 +310,20 @@ async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
     Ok(Action::RequeueAfter(BUSY_INTERVAL))
 }
 
-async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
+/// Reconciles the bucket or the volume of the application `id`. Returns the time until the next check, if one is needed.
+async fn reconcile_bucket<K: Conditions>(
+    cluster: &Cluster,
+    id: &str,
+) -> ApiResult<Option<Duration>> {
     let resources = cluster.cache.reader();
     let Some(store) = resources.get::<ObjectStoreSpec>(OBJECT_STORE) else {
-        return Ok(Action::Done);
+        return Ok(None);
     };
     let application = resources.get::<ApplicationSpec>(id);
     let live = application.filter(|application| application.metadata.deleted_at.is_none());
-    let declared = live.and_then(Application::declared_bucket);
+    let declared = live.and_then(K::declared_by);
 
-    let Some(stored) = resources.get::<BucketSpec>(id) else {
+    let Some(stored) = resources.get::<K>(id) else {
         // The admission of the application has covered its quota and approval.
         if let Some((application, spec)) = live.zip(declared) {
             let mut bucket = new_object(application.name(), spec).in_scope(application.scope());
@@ -259,13 +333,24 @@ async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
                 .insert(RETENTION_FINALIZER.to_owned());
             cluster.save(bucket).await?;
         }
-        return Ok(Action::Done);
+        return Ok(None);
     };
 
-    let observation = Observation::of(cluster, &store.spec, Some(&stored.metadata.uid));
+    let observation = Observation::of(cluster, &store.spec, Some(storage_uid(stored)));
     let mut bucket = stored.clone();
+    bucket.status.inactive_copies.retain(|uid, phase| {
+        if stored.status.phase == BucketPhase::Erasing {
+            *phase = BucketPhase::Erasing;
+        }
+        !Observation::of(cluster, &store.spec, Some(uid))
+            .bucket
+            .contains(&BucketReport::Erased)
+    });
+
     if stored.status.phase == BucketPhase::Erasing {
-        if observation.bucket.contains(&BucketReport::Erased) {
+        if observation.bucket.contains(&BucketReport::Erased)
+            && bucket.status.inactive_copies.is_empty()
+        {
             cluster
                 .commit(
                     Txn::new()
@@ -273,7 +358,7 @@ async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
                         .delete(stored.key()),
                 )
                 .await?;
-            return Ok(Action::Done);
+            return Ok(None);
         }
     } else if let Some(spec) = declared {
         // Declaring a deleted bucket again restores it.
@@ -287,7 +372,7 @@ async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
         bucket.status.phase = BucketPhase::Erasing;
     }
 
-    update_status(&mut bucket, &store.spec, &observation, cluster.now());
+    update_status(cluster, &mut bucket, &store.spec, &observation);
     let interval = if bucket.status.phase == BucketPhase::Active {
         IDLE_INTERVAL
     } else {
@@ -297,21 +382,22 @@ async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
         cluster.save(bucket).await?;
     }
 
-    Ok(Action::RequeueAfter(interval))
+    Ok(Some(interval))
 }
 
-fn is_expired(cluster: &Cluster, bucket: &Bucket) -> bool {
+fn is_expired<K: BucketBacked>(cluster: &Cluster, bucket: &Object<K>) -> bool {
     DependencyGraph::new(cluster)
         .purge_at(&bucket.to_document())
         .is_some_and(|at| at <= cluster.now())
 }
 
-fn update_status(
-    bucket: &mut Bucket,
+fn update_status<K: Conditions>(
+    cluster: &Cluster,
+    bucket: &mut Object<K>,
     store: &ObjectStoreSpec,
     observation: &Observation,
-    now: Timestamp,
 ) {
+    let now = cluster.now();
     let status = &mut bucket.status;
     let measured = observation.usage();
     if let Some(new) = measured {
@@ -332,25 +418,41 @@ fn update_status(
         _ if status.phase == BucketPhase::Erasing => {
             (ConditionStatus::False, "its objects are being erased")
         }
-        _ if bucket.metadata.deleted_at.is_some() => (
-            ConditionStatus::False,
-            "deleted; declare `bucket` again to restore it",
-        ),
+        _ if bucket.metadata.deleted_at.is_some() => (ConditionStatus::False, K::DELETED),
         (ConditionStatus::True, _) if measured.is_none() => (
             ConditionStatus::False,
             "no S3 gateway has been able to list it",
         ),
         verdict => verdict,
     };
-    status.conditions = conditions(
-        &status.conditions,
-        [ready, observation.replicated(store)],
-        &[],
-        now,
-    );
+
+    let mut verdicts =
+        [ready, observation.replicated(store)].map(|(status, reason)| (status, reason.to_owned()));
+    K::refine(cluster, bucket, &mut verdicts);
+    bucket.status.conditions = conditions(&bucket.status.conditions, verdicts, &[], now);
 }
 
+type Samples = Vec<(Vec<(&'static str, String)>, f64)>;
+
+/// The used bytes and the quota of each bucket, or of each volume.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
+fn usage_samples<K: BucketBacked>(cache: &ResourceCache) -> [Samples; 2] {
+    let mut used = Vec::new();
+    let mut quotas = Vec::new();
+    for bucket in cache.list::<K>() {
+        let labels = vec![("application", bucket.id().to_owned())];
+        used.extend(
+            bucket
+                .status
+                .usage
+                .map(|usage| (labels.clone(), usage.used_bytes as f64)),
+        );
+        quotas.push((labels, bucket.spec.quota_bytes() as f64));
+    }
+
+    [used, quotas]
+}
+
 fn export_metrics(cluster: &Cluster) {
     let cache = cluster.unguarded_snapshot();
     let mut conditions = Vec::new();
@@ -367,18 +469,8 @@ fn export_metrics(cluster: &Cluster) {
         }
     }
 
-    let mut used = Vec::new();
-    let mut quotas = Vec::new();
-    for bucket in cache.list::<BucketSpec>() {
-        let labels = vec![("application", bucket.id().to_owned())];
-        used.extend(
-            bucket
-                .status
-                .usage
-                .map(|usage| (labels.clone(), usage.used_bytes as f64)),
-        );
-        quotas.push((labels, bucket.spec.quota_bytes() as f64));
-    }
+    let [used, quotas] = usage_samples::<BucketSpec>(&cache);
+    let [volume_used, volume_quotas] = usage_samples::<ReplicatedVolumeSpec>(&cache);
 
     let metrics = &cluster.metrics;
     metrics.set_gauge(
@@ -395,6 +487,16 @@ fn export_metrics(cluster: &Cluster) {
         "bucket_quota_bytes",
         "Size beyond which uploads are refused",
         quotas,
+    );
+    metrics.set_gauge(
+        "replicated_volume_used_bytes",
+        "Size of the files",
+        volume_used,
+    );
+    metrics.set_gauge(
+        "replicated_volume_quota_bytes",
+        "Size beyond which writes are refused",
+        volume_quotas,
     );
 }
 

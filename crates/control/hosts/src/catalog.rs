@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use dujiang_api::Kind;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::singleton::SingletonStatus;
 use dujiang_api::status::Restored;
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::{
-    AssignedBucket, Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section,
-    Task, UnitSummary, Work, replacement,
+    Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,
+    Work, replacement,
 };
 use dujiang_control_core::cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
@@ -135,19 +135,6 @@ impl Catalog {
             .collect();
     }
 
-    /// Returns a bucket's UID and the description of the bucket that hosts receive. The description leaves out the
-    /// bucket's usage, which changes often.
-    pub(crate) fn assigned_bucket(
-        cache: &ResourceCache,
-        id: &str,
-    ) -> Option<(String, AssignedBucket)> {
-        let bucket = cache.get::<BucketSpec>(id)?;
-        Some((
-            bucket.metadata.uid.clone(),
-            storage::assigned(cache, bucket),
-        ))
-    }
-
     /// Reloads one task from the cache into the catalog. Returns the hosts to which the task was assigned before, or is
     /// assigned now.
     pub(crate) fn load_task(&mut self, key: &str) -> BTreeSet<HostId> {
@@ -168,6 +155,10 @@ impl Catalog {
     }
 
     fn with_passwords(&self, mut work: Work) -> Work {
+        if let Work::Volume(task) = &mut work {
+            task.passwords = self.keys.volume_backup_passwords(&task.volume_uid);
+        }
+
         if let Work::Database { command, .. } = &mut work
             && let Some(source) = command.source_mut()
             && let Some(repository) = self.cache.get::<BackupRepositorySpec>(&source.repository)
@@ -495,6 +486,12 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
         status: ApplicationStatus {
             revisions: status.revisions.clone(),
             held_revision: status.held_revision,
+            target_revision: status.target_revision,
+            singleton: status.singleton.clone().map(|singleton| SingletonStatus {
+                ready: false,
+                reason: None,
+                ..singleton
+            }),
             data_centers: status.data_centers.clone(),
             placement: own.into_iter().collect(),
             flows: ApplicationFlows {

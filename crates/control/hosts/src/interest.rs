@@ -16,6 +16,7 @@ use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::UnitSummary;
@@ -29,6 +30,7 @@ use dujiang_types::{AppId, HostId, UnitId};
 use crate::catalog::{Catalog, Outdated, share_of};
 use crate::placement::replica_hosts;
 use crate::records;
+use crate::storage;
 
 /// The assignments that a batch of changes may have outdated.
 #[derive(Debug, Default)]
@@ -76,9 +78,15 @@ impl Interest {
 
     fn add(&mut self, catalog: &mut Catalog, old: &ResourceCache, change: &Change) -> Option<()> {
         let id = change.id();
-        if [ApplicationSpec::PLURAL, BucketSpec::PLURAL].contains(&change.plural()) {
+        if [
+            ApplicationSpec::PLURAL,
+            BucketSpec::PLURAL,
+            ReplicatedVolumeSpec::PLURAL,
+        ]
+        .contains(&change.plural())
+        {
             self.is_global |=
-                Catalog::assigned_bucket(old, id) != Catalog::assigned_bucket(&catalog.cache, id);
+                storage::buckets_of(old, id) != storage::buckets_of(&catalog.cache, id);
         }
 
         match change.plural() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dujiang_control_core::Cluster;
 use dujiang_pki::{KeyStore, Keyring, RootKeys};
+use dujiang_types::UnitId;
 use dujiang_types::keys::KeyName;
 use dujiang_types::versioned_secret::VersionedSecret;
 use tokio::sync::watch;
@@ -51,6 +52,14 @@ impl KeySnapshot {
     /// Returns the keyring that derives the passwords of databases and the passphrases of their backups.
     pub(crate) fn keyring(&self) -> Keyring {
         self.0.keyring()
+    }
+
+    /// The passwords of a volume's backups, one for each version of the platform secret.
+    pub(crate) fn volume_backup_passwords(&self, volume_uid: &str) -> VersionedSecret {
+        // The role's name cannot be a database role, so no host can obtain these passwords for a unit.
+        let subject = UnitId::new("volumes").expect("the name is valid");
+        self.keyring()
+            .passwords(&subject, &format!("backup of {volume_uid}"))
     }
 
     /// The secret that the servers of the object store share.

@@ -13,6 +13,7 @@ mod keys;
 pub mod placement;
 mod records;
 mod reports;
+mod singletons;
 mod storage;
 mod storage_keys;
 pub mod tasks;
@@ -29,6 +30,7 @@ use crate::feed::AssignmentFeed;
 use crate::key_delivery::KeyDelivery;
 use crate::placement::InstancePlacer;
 use crate::reports::WorkReports;
+use crate::singletons::SingletonController;
 use crate::storage_keys::StorageKeys;
 
 pub use crate::records::assigned_work;
@@ -54,6 +56,9 @@ pub fn register(extensions: &mut Extensions, keys: AssignmentKeys) {
     extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
     extensions.controller(CacheController::SETTINGS, |_| CacheController::default());
     extensions.controller(BucketController::SETTINGS, |_| BucketController);
+    extensions.controller(SingletonController::SETTINGS, |_| {
+        SingletonController::default()
+    });
     extensions.task("assignment feed", |cluster| async move {
         match cluster.extension::<AssignmentFeed>().run(&cluster).await {}
     });

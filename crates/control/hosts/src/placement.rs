@@ -8,6 +8,7 @@ use std::time::Duration;
 use dujiang_api::Kind as _;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{HostPhase, HostSpec};
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
@@ -81,7 +82,7 @@ impl InstancePlacer {
 
 impl Controller for InstancePlacer {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
-        if event.affects(&[HostSpec::PLURAL]) {
+        if event.affects(&[HostSpec::PLURAL, ObjectStoreSpec::PLURAL]) {
             queue.add(SINGLETON);
             queue.add_all(
                 cluster
@@ -183,6 +184,7 @@ pub(crate) fn plan(
     draining: Option<&HostId>,
 ) -> Plan {
     let with_replicas = replica_hosts(cache, application.id());
+    let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
     let hosts = cache
         .hosts
         .iter()
@@ -198,6 +200,7 @@ pub(crate) fn plan(
             },
             liveness: liveness(cluster, id),
             has_replica: with_replicas.contains(id),
+            is_storage_host: store.is_some_and(|store| store.spec.hosts.contains(id)),
             is_ready: is_ready(cluster, application, id),
         })
         .collect();
@@ -223,6 +226,17 @@ pub(crate) fn plan(
         load: &|host| loads.get(host).cloned().unwrap_or_default(),
     };
     let mut plan = planner.plan();
+
+    // The singletons keep their host until its lease has ended.
+    if let Some(host) = application
+        .status
+        .singleton
+        .as_ref()
+        .and_then(|status| status.host.as_ref())
+        && cache.hosts.contains_key(host)
+    {
+        plan.keep(application, host);
+    }
 
     // A member of a durable cache keeps its host and port until the cache has replaced it.
     if let Some(durable) = cache.get::<DurableCacheSpec>(application.id()) {
@@ -328,9 +342,14 @@ fn is_ready(cluster: &Cluster, application: &Application, host: &HostId) -> bool
     let serving = application.status.instances_in(&placement.dc).serving;
     let observed = cluster.observed();
 
-    let mut numbers: Vec<u16> = application.web_numbers(serving).collect();
+    let mut numbers: Vec<u16> = application.web_numbers(host, serving).collect();
     if numbers.is_empty() {
-        numbers = application.instance_numbers(&placement.dc, serving);
+        numbers = application.instance_numbers(host, serving);
+    }
+
+    // A host that only stands by for the singletons has no instance to wait for.
+    if numbers.is_empty() {
+        return application.status.needs_lease();
     }
 
     numbers.iter().any(|number| {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dujiang_api::report::InstanceReport;
 use dujiang_assignment::WorkReport;
 use dujiang_control_core::Cluster;
 use dujiang_types::HostId;
@@ -59,4 +60,26 @@ pub fn work_report(cluster: &Cluster, host: &HostId) -> Option<Arc<WorkReport>> 
     let is_same_agent = cluster.observed().agents.get(host)?.report.session == report.session;
 
     (is_same_agent && cluster.is_reporting(host)).then_some(report)
+}
+
+/// The reason why the process `name` is not ready according to the host's last report; `None` if the process is ready.
+pub(crate) fn instance_fault(cluster: &Cluster, host: &HostId, name: &str) -> Option<String> {
+    let observed = cluster.observed();
+    let report = observed
+        .agents
+        .get(host)
+        .and_then(|seen| seen.report.instances.get(name));
+
+    let cause = match report {
+        Some(report) if report.ready => return None,
+        Some(InstanceReport {
+            failure: Some(failure),
+            ..
+        }) => failure,
+        Some(report) if report.waiting => &report.note,
+        // The note of a starting process changes too often to be stored.
+        Some(_) => "not ready",
+        None => "it has not started",
+    };
+    Some(format!("{name}: {cause}"))
 }

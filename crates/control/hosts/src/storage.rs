@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec};
+use dujiang_api::Object;
+use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
@@ -36,7 +38,9 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<S
         s3: store.spec.s3.clone(),
         buckets: cache
             .list::<BucketSpec>()
-            .map(|bucket| (bucket.metadata.uid.clone(), assigned(cache, bucket)))
+            .map(Object::id)
+            .chain(cache.list::<ReplicatedVolumeSpec>().map(Object::id))
+            .flat_map(|id| buckets_of(cache, id))
             .collect(),
     };
 
@@ -58,7 +62,35 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<S
     Some(assignments)
 }
 
-pub(crate) fn assigned(cache: &ResourceCache, bucket: &Bucket) -> AssignedBucket {
+/// The buckets in the object store that hold the bucket and the volume of the application `id`, by UID. The result
+/// leaves out their usage, which changes often.
+pub(crate) fn buckets_of(cache: &ResourceCache, id: &str) -> BTreeMap<String, AssignedBucket> {
+    let mut buckets = BTreeMap::new();
+    if let Some(bucket) = cache.get::<BucketSpec>(id) {
+        buckets.insert(bucket.metadata.uid.clone(), assigned(cache, bucket));
+    }
+
+    if let Some(volume) = cache.get::<ReplicatedVolumeSpec>(id) {
+        let mut bucket = assigned(cache, volume);
+        bucket.id = volume.key();
+        bucket.volume_of = Some(bucket.application_uid.take().unwrap_or_default());
+
+        for (uid, phase) in &volume.status.inactive_copies {
+            let copy = AssignedBucket {
+                id: format!("{}/{uid}", bucket.id),
+                volume_of: Some(String::new()),
+                phase: *phase,
+                ..bucket.clone()
+            };
+            buckets.insert(uid.clone(), copy);
+        }
+        buckets.insert(storage_uid(volume).clone(), bucket);
+    }
+
+    buckets
+}
+
+fn assigned<K: BucketBacked>(cache: &ResourceCache, bucket: &Object<K>) -> AssignedBucket {
     let owner = cache
         .get::<ApplicationSpec>(bucket.id())
         .map(|application| &application.metadata)
@@ -69,6 +101,7 @@ pub(crate) fn assigned(cache: &ResourceCache, bucket: &Bucket) -> AssignedBucket
         application_uid: owner.map(|owner| owner.uid.clone()),
         quota_bytes: bucket.spec.quota_bytes(),
         phase: bucket.status.phase,
+        volume_of: None,
     }
 }
 

@@ -150,6 +150,28 @@ pub async fn poll(
     poll_at(cluster, operation, &key, label, host, work).await
 }
 
+/// Whether the host has not reported for a minute, after which the outcome of its task counts as unknown.
+pub fn is_lost(cluster: &Cluster, host: &HostId) -> bool {
+    const HOST_TIMEOUT_MS: u64 = 60_000;
+
+    let reported_at = cluster.observed().agents.get(host).map(|seen| seen.at);
+    reported_at.map_or_else(|| cluster.now_ms(), |at| cluster.age_ms(at)) > HOST_TIMEOUT_MS
+}
+
+/// The host to which [`poll_part`] has given this part of an operation, if any.
+pub async fn host_of_part(
+    cluster: &Cluster,
+    operation: &Operation,
+    part: &str,
+) -> ApiResult<Option<HostId>> {
+    let cache = cluster.cache.current().await?;
+    let task = cache
+        .record(&records::part_key(operation.id(), part))
+        .and_then(records::decode);
+
+    Ok(task.and_then(|mut task| task.hosts.pop_first()))
+}
+
 /// Starts or polls one of several tasks that an operation runs in parallel, like [`poll`]. `part` distinguishes the
 /// tasks, for example by a unit's id.
 ///

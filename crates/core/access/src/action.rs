@@ -89,6 +89,8 @@ actions! {
     ApplicationsExec = "applications.exec", Change;
     /// Restart an application's instances.
     ApplicationsRestart = "applications.restart", Change;
+    /// Back up an application's volume.
+    ApplicationsBackup = "applications.backup", Change;
     /// Run a pipeline, or upload a release.
     ReleasesCreate = "releases.create", Change;
     /// Promote a release, control its rollout, or roll it back.

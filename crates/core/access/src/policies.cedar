@@ -170,6 +170,7 @@ permit (
         Action::"applications.run",
         Action::"applications.exec",
         Action::"applications.restart",
+        Action::"applications.backup",
         Action::"machines.exec",
         Action::"workloads.restore",
         Action::"store.backup"
@@ -188,6 +189,7 @@ permit (
         Action::"applications.run",
         Action::"applications.exec",
         Action::"applications.restart",
+        Action::"applications.backup",
         Action::"workloads.restore"
     ],
     resource
@@ -287,6 +289,7 @@ permit (
     action in [
         Action::"operations.create",
         Action::"applications.restart",
+        Action::"applications.backup",
         Action::"units.allow-failover",
         Action::"units.rebuild",
         Action::"databases.maintain",

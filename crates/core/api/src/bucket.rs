@@ -1,11 +1,13 @@
 //! The `Bucket` kind: an application's object storage.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use crate::platform::ApplicationSpec;
+use crate::platform::{Application, ApplicationSpec};
 use crate::settings::attributes_of;
 pub use crate::workload::BucketSpec;
 use dujiang_types::ScopeLevel;
@@ -27,6 +29,47 @@ pub struct BucketStatus {
     /// The bucket's health. `Ready` means that an S3 gateway serves the bucket, and `Replicated` that its data survives
     /// the loss of any one data center.
     pub conditions: Vec<Condition>,
+    /// The backups of a volume, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<FileBackup>,
+    /// When the last scheduled backup of a volume was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub backup_scheduled_at: Option<Timestamp>,
+    /// The UID of the restored copy that has replaced the original data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub active_copy: Option<String>,
+    /// The copies that a restore is filling (`pending`), has replaced (`active`) or has discarded (`erasing`), by UID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub inactive_copies: BTreeMap<String, BucketPhase>,
+}
+
+/// A verified backup of a volume's files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FileBackup {
+    /// The ID of the restic snapshot.
+    pub id: String,
+    /// When the backup had read the last file.
+    #[schema(value_type = String, format = DateTime)]
+    pub time: Timestamp,
+    /// The total size of the files in bytes.
+    pub bytes: u64,
+    /// Whether two successive passes read the same files, so that the backup shows the volume at one moment.
+    pub consistent: bool,
+    /// Whether the backup has the files that a restore has replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaced: bool,
+    /// The version of the platform secret from which the backup's password is derived.
+    pub key_version: u32,
+}
+
+/// The UID under which the object store keeps the current data of a bucket or a volume.
+pub fn storage_uid<K: BucketBacked>(resource: &Object<K>) -> &String {
+    resource
+        .status
+        .active_copy
+        .as_ref()
+        .unwrap_or(&resource.metadata.uid)
 }
 
 /// The lifecycle phase of a bucket. A bucket never returns to an earlier phase.
@@ -54,16 +97,34 @@ pub struct BucketUsage {
     pub measured_at: Timestamp,
 }
 
-impl BucketSpec {
+/// A kind whose data is one bucket in the object store. An application declares the resource, which has the
+/// application's id.
+pub trait BucketBacked: Kind<Status = BucketStatus> + Copy + PartialEq {
+    /// The field of the application's spec that declares the resource.
+    const FIELD: &'static str;
+
+    /// What the application's spec declares. If the spec declares nothing, what a running revision or a canary declares.
+    fn declared_by(application: &Application) -> Option<Self>;
+
     /// The quota in bytes.
-    pub fn quota_bytes(self) -> u64 {
-        u64::from(self.quota_mib) << 20
-    }
+    fn quota_bytes(self) -> u64;
 
     /// The whole GiB that are reserved and billed: the quota, or the usage if that is more, as after lowering the quota.
-    pub fn storage_gib(self, usage: Option<BucketUsage>) -> u64 {
+    fn storage_gib(self, usage: Option<BucketUsage>) -> u64 {
         let used_bytes = usage.map_or(0, |usage| usage.used_bytes);
         self.quota_bytes().max(used_bytes).div_ceil(1 << 30)
+    }
+}
+
+impl BucketBacked for BucketSpec {
+    const FIELD: &'static str = "bucket";
+
+    fn declared_by(application: &Application) -> Option<Self> {
+        application.declared_bucket()
+    }
+
+    fn quota_bytes(self) -> u64 {
+        u64::from(self.quota_mib) << 20
     }
 }
 

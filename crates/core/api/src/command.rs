@@ -31,6 +31,11 @@ params! {
         /// The name of the application's scheduled process that is to run.
         pub process: String,
     }
+    /// Backs up the files of an application's volume.
+    BackupVolume = "backup-volume", |params| target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+    }
     /// Replaces an application's instances, one data center at a time.
     RestartApplication = "restart", |params| target(&params.application), {
         /// The name of the application.

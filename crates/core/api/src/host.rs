@@ -289,11 +289,7 @@ impl HostSpec {
 
 /// The addresses of the instances to which a host's gateway sends an application's requests.
 pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAddr> {
-    instance_addresses(
-        application,
-        application.status.instances_in(&host.spec.dc).serving,
-        host,
-    )
+    instance_addresses(application, application.routed_set(&host.spec.dc), host)
 }
 
 /// The addresses at which one revision's web instances or ready Pods on `host` accept requests. Empty if the
@@ -305,7 +301,7 @@ pub fn instance_addresses(
 ) -> Vec<SocketAddr> {
     let Application { spec, status, .. } = application;
     let id = HostId::new(host.id()).ok();
-    let Some(placement) = id.and_then(|id| status.placement.get(&id)) else {
+    let Some((id, placement)) = id.and_then(|id| status.placement.get_key_value(&id)) else {
         return Vec::new();
     };
 
@@ -315,7 +311,7 @@ pub fn instance_addresses(
         .is_none()
     {
         return application
-            .web_numbers(set)
+            .web_numbers(id, set)
             .filter_map(|number| Some(host.spec.socket(placement.port(number)?)))
             .collect();
     }

@@ -14,8 +14,9 @@ use utoipa::ToSchema;
 
 use crate::Condition;
 use crate::canary::Canary;
-use crate::process::{GRACE_PERIOD_S_DEFAULT, ProcessSpec};
-use crate::workload::BucketSpec;
+use crate::process::{GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB};
+use crate::singleton::SingletonStatus;
+use crate::workload::{BucketSpec, ReplicatedVolumeSpec};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
 pub const INSTANCES_MAX: u16 = 32;
@@ -61,12 +62,50 @@ pub struct InstanceTemplate {
     pub grace_period_s: Option<u32>,
     /// The object storage bucket that the application declares for its instances, if any.
     pub bucket: Option<BucketSpec>,
+    /// The persistent directory that the instances see at `/volume`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<ReplicatedVolumeSpec>,
+    /// Whether the command runs once in the whole platform.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub singleton: bool,
+    /// Seconds that a new instance has to become ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_timeout_s: Option<u32>,
 }
 
 impl InstanceTemplate {
     /// The time that a stopping process has to finish its work.
     pub fn grace_period(&self) -> Duration {
         Duration::from_secs(self.grace_period_s.unwrap_or(GRACE_PERIOD_S_DEFAULT).into())
+    }
+
+    /// The time that a new instance has to become ready.
+    pub fn start_timeout(&self) -> Duration {
+        Duration::from_secs(
+            self.start_timeout_s
+                .unwrap_or(START_TIMEOUT_S_DEFAULT)
+                .into(),
+        )
+    }
+
+    /// Whether the process with this name, `web` or a worker, runs once in the whole platform.
+    pub fn is_singleton(&self, process: &str) -> bool {
+        match self.processes.get(process) {
+            Some(spec) => spec.singleton,
+            None => process == WEB && self.singleton,
+        }
+    }
+
+    /// Whether one host must hold the singleton lease: for a singleton, or as the only writer of the volume.
+    pub fn needs_lease(&self) -> bool {
+        self.singleton
+            || self.processes.values().any(|process| process.singleton)
+            || self.volume.is_some_and(|volume| !volume.shared)
+    }
+
+    /// Whether the command runs on every host of the application, and thus beside every replica of its database.
+    pub fn runs_on_every_host(&self) -> bool {
+        !self.singleton && self.volume.is_none()
     }
 
     /// Returns a copy of this template that runs `command`, a program with its arguments, with the same code,
@@ -79,6 +118,7 @@ impl InstanceTemplate {
             probe: None,
             metrics: None,
             processes: BTreeMap::new(),
+            singleton: false,
             ..self.clone()
         }
     }
@@ -174,6 +214,9 @@ pub struct InstancePlacement {
     pub dc: DcId,
     /// Whether the host holds a replica of one of the application's units, and therefore must run the application.
     pub has_replica: bool,
+    /// Whether the host can mount the application's volume, because the host belongs to the object store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_mount: bool,
     /// The port of the application's cache. The port is reserved even if the application has no cache.
     pub cache_port: u16,
     /// The ports of the web instances on this host. Each instance has two consecutive entries, so that two revisions
@@ -227,6 +270,12 @@ pub struct ApplicationStatus {
     /// The revision of a canary whose release command has not succeeded. Its instances do not start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_revision: Option<u64>,
+    /// The revision that is being rolled out, or was rolled out last. Absent unless the application has singletons.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_revision: Option<u64>,
+    /// Which host runs the application's singletons. Absent if the application has never had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub singleton: Option<SingletonStatus>,
     /// By scheduled process, when its last run was started, or else when its schedule took effect.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
@@ -297,6 +346,43 @@ impl ApplicationStatus {
             template: template.clone(),
         });
         number
+    }
+
+    /// Whether any revision of the application needs the singleton lease.
+    pub fn needs_lease(&self) -> bool {
+        self.revisions
+            .iter()
+            .any(|revision| revision.template.needs_lease())
+    }
+
+    /// The host that should run the application's singletons now.
+    pub fn singleton_host(&self) -> Option<&HostId> {
+        self.singleton.as_ref()?.active_host()
+    }
+
+    /// Whether `host` should mount `volume`, which the application declares.
+    pub fn mounts_on(&self, host: &HostId, volume: ReplicatedVolumeSpec) -> bool {
+        self.placement
+            .get(host)
+            .is_some_and(|placement| placement.can_mount)
+            && (volume.shared || self.singleton_host() == Some(host))
+    }
+
+    /// Whether the process with this name, `web` or a worker, is a singleton in the revision of `set`.
+    pub fn is_singleton(&self, set: InstanceSet, process: &str) -> bool {
+        self.template(set.revision)
+            .is_some_and(|template| template.is_singleton(process))
+    }
+
+    /// Whether `host` has instances of the process with this name in `set`. A singleton needs the lease, and a process
+    /// with a volume needs the mount.
+    pub fn has_process_on(&self, host: &HostId, set: InstanceSet, process: &str) -> bool {
+        let volume = self
+            .template(set.revision)
+            .and_then(|template| template.volume);
+
+        volume.is_none_or(|volume| self.mounts_on(host, volume))
+            && (!self.is_singleton(set, process) || self.singleton_host() == Some(host))
     }
 
     /// Whether any revision of the application runs on Kubernetes.

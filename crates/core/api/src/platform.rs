@@ -13,15 +13,16 @@ use utoipa::ToSchema;
 use crate::database_options::DatabaseOptions;
 use crate::dns::DnsSpec;
 use crate::instances::{
-    ApplicationStatus, FIRST_WORKER, InstanceSet, InstanceTemplate, ReleaseRef, WorkerGroup,
+    ApplicationStatus, DataCenterInstances, FIRST_WORKER, InstancePlacement, InstanceSet,
+    InstanceTemplate, ReleaseRef, WorkerGroup,
 };
 pub use crate::network::Network;
 use dujiang_types::{AppId, DcId, HostId, RegionId};
 
 use crate::Resource;
-use crate::process::ProcessSpec;
+use crate::process::{ProcessSpec, WEB};
 use crate::telemetry::{Slo, TelemetrySpec};
-use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
+use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
 
 /// Disk quota of the control store. Beyond it etcd accepts only deletions.
 pub const STORE_BYTES_MAX: u64 = 512 << 20;
@@ -160,6 +161,7 @@ pub type Application = Resource<ApplicationSpec, ApplicationStatus>;
 /// A service that the platform runs and routes requests to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct ApplicationSpec {
     /// Executable of the web process; empty if there is none. A bare name is looked up in the directory of `dujiang`, then in `PATH`.
     pub command: String,
@@ -214,6 +216,15 @@ pub struct ApplicationSpec {
     /// A bucket at `AWS_ENDPOINT_URL`. Removing this field keeps the `Bucket`. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketSpec>,
+    /// A persistent directory at `/volume`. Removing this field keeps the `ReplicatedVolume`. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<ReplicatedVolumeSpec>,
+    /// Whether the web process runs once in the whole platform, instead of on each host. Not with the SDK.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub singleton: bool,
+    /// Seconds that a new instance has to become ready; 60 by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_timeout_s: Option<u32>,
     /// Workers, scheduled commands and the release command, by name. Not with the SDK.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub processes: BTreeMap<String, ProcessSpec>,
@@ -276,22 +287,30 @@ impl Application {
         self.spec.held_by.is_some() || self.status.held_revision == Some(set.revision)
     }
 
-    /// The instance numbers of the web instances that `set` has on each host; empty if its revision has no web process.
-    pub fn web_numbers(&self, set: InstanceSet) -> Range<u16> {
+    /// The instance numbers of the web instances that `set` has on `host`; empty if the host runs no web process.
+    pub fn web_numbers(&self, host: &HostId, set: InstanceSet) -> Range<u16> {
         let command = self
             .status
             .template(set.revision)
             .map_or(&self.spec.command, |template| &template.command);
-        set.numbers(if command.is_empty() {
-            0
-        } else {
-            self.spec.instances
-        })
+        set.numbers(
+            if command.is_empty() || !self.status.has_process_on(host, set, WEB) {
+                0
+            } else if self.status.is_singleton(set, WEB) {
+                1
+            } else {
+                self.spec.instances
+            },
+        )
     }
 
-    /// The worker processes that `set` runs on each host in `dc`, each with its command and instance numbers. A canary
+    /// The worker processes that `set` runs on `host`, each with its command and instance numbers. A canary
     /// has no workers, because no route could limit their share of the jobs.
-    pub fn workers(&self, dc: &DcId, set: InstanceSet) -> Vec<WorkerGroup<'_>> {
+    pub fn workers(&self, host: &HostId, set: InstanceSet) -> Vec<WorkerGroup<'_>> {
+        let Some(InstancePlacement { dc, .. }) = self.status.placement.get(host) else {
+            return Vec::new();
+        };
+
         let processes = match self.status.template(set.revision) {
             None => &self.spec.processes,
             Some(template)
@@ -308,7 +327,7 @@ impl Application {
         for (name, process) in processes {
             let numbers = first..first.saturating_add(process.worker_count(name));
             first = numbers.end;
-            if !numbers.is_empty() {
+            if !numbers.is_empty() && self.status.has_process_on(host, set, name) {
                 groups.push(WorkerGroup {
                     name,
                     command: &process.command,
@@ -320,13 +339,37 @@ impl Application {
         groups
     }
 
-    /// The instance numbers of all web instances and workers that `set` runs on each host in `dc`.
-    pub fn instance_numbers(&self, dc: &DcId, set: InstanceSet) -> Vec<u16> {
+    /// The instance numbers of all web instances and workers that `set` runs on `host`.
+    pub fn instance_numbers(&self, host: &HostId, set: InstanceSet) -> Vec<u16> {
         let workers = self
-            .workers(dc, set)
+            .workers(host, set)
             .into_iter()
             .flat_map(|group| group.numbers);
-        self.web_numbers(set).chain(workers).collect()
+        self.web_numbers(host, set).chain(workers).collect()
+    }
+
+    /// The set whose instance of a singleton must stay stopped, because both sets in `dc` have that singleton. The
+    /// revision that is being rolled out runs, as soon as it may start.
+    pub fn displaced_set(&self, dc: &DcId, process: &str) -> Option<InstanceSet> {
+        let status = &self.status;
+        let DataCenterInstances { serving, idle } = status.instances_in(dc);
+        let idle = idle?;
+        if !status.is_singleton(serving, process) || !status.is_singleton(idle, process) {
+            return None;
+        }
+
+        // A canary has no workers until it is promoted.
+        let may_start = !self.is_held(idle)
+            && (process == WEB || status.template(idle.revision) == Some(&self.spec.template()));
+        let takes_over = may_start && status.target_revision == Some(idle.revision);
+        Some(if takes_over { serving } else { idle })
+    }
+
+    /// The set whose web instances receive the requests in `dc` that are not meant for a canary.
+    pub fn routed_set(&self, dc: &DcId) -> InstanceSet {
+        let DataCenterInstances { serving, idle } = self.status.instances_in(dc);
+        idle.filter(|_| self.displaced_set(dc, WEB) == Some(serving))
+            .unwrap_or(serving)
     }
 
     /// Whether the application is neither suspended nor deleted.
@@ -341,6 +384,15 @@ impl Application {
         self.spec
             .bucket
             .or_else(|| revisions.find_map(|revision| revision.template.bucket))
+    }
+
+    /// The volume that the application's spec declares. If the spec has none, the volume of a revision that still runs
+    /// or is a canary.
+    pub fn declared_volume(&self) -> Option<ReplicatedVolumeSpec> {
+        let mut revisions = self.status.revisions.iter();
+        self.spec
+            .volume
+            .or_else(|| revisions.find_map(|revision| revision.template.volume))
     }
 
     /// Whether `host` runs the application's instances, and may therefore have the application's keys, secrets and
@@ -380,6 +432,14 @@ impl ApplicationSpec {
         u64::from(web) + self.worker_count()
     }
 
+    /// The number of the application's web instances and workers on `hosts` hosts together. A singleton counts once.
+    pub fn total_instance_count(&self, hosts: u64) -> u64 {
+        let workers = self.processes.values().filter(|process| process.singleton);
+        let singletons = workers.count() as u64 + u64::from(self.singleton);
+
+        hosts * self.instance_count().saturating_sub(singletons) + hosts.min(1) * singletons
+    }
+
     /// The number of the application's processes that can run at once on `hosts` hosts: all instances, and one run of
     /// each scheduled process.
     pub fn process_count(&self, hosts: u64) -> u64 {
@@ -387,7 +447,7 @@ impl ApplicationSpec {
             .processes
             .values()
             .filter(|process| process.schedule.is_some());
-        hosts * self.instance_count() + scheduled.count() as u64
+        self.total_instance_count(hosts) + scheduled.count() as u64
     }
 
     /// Whether the application has a cache that is persistent and replicated.
@@ -420,6 +480,9 @@ impl ApplicationSpec {
         } = self.clone();
         InstanceTemplate {
             bucket: self.bucket,
+            volume: self.volume,
+            singleton: self.singleton,
+            start_timeout_s: self.start_timeout_s,
             command,
             image,
             release,

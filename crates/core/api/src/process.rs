@@ -13,6 +13,10 @@ pub const WEB: &str = "web";
 pub const RELEASE: &str = "release";
 /// Seconds between the request to stop and SIGKILL, unless the application sets them. Kubernetes has the same default.
 pub const GRACE_PERIOD_S_DEFAULT: u32 = 30;
+/// Seconds that a new instance has to become ready, unless the application sets them.
+pub const START_TIMEOUT_S_DEFAULT: u32 = 60;
+/// The largest `start_timeout_s`, in seconds.
+pub const START_TIMEOUT_S_MAX: u32 = 1_800;
 /// The default timeout of a command, in seconds, after which the command is stopped.
 pub const TIMEOUT_S_DEFAULT: u32 = 3_600;
 /// The largest `timeout_s`, in seconds, that an application may set for its release command or a scheduled command.
@@ -31,6 +35,9 @@ pub struct ProcessSpec {
     /// The number of instances of a worker process on each host. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u16>,
+    /// Whether the worker runs once in the whole platform, instead of on each host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub singleton: bool,
     /// A cron expression in UTC: five fields, or six that start with the second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,

@@ -13,6 +13,7 @@ use crate::host::HostSpec;
 use crate::member::MemberReport;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
+use crate::singleton::LeaseRequest;
 
 /// Precedes the leader's URL at the end of the detail of a follower's `not_leader` response.
 pub const LEADER_HINT: &str = "retry on the leader, ";
@@ -41,6 +42,9 @@ pub struct AgentReport {
     pub member: Option<MemberReport>,
     /// The leases that the agent asks to renew, as the epoch of each unit whose primary has passed a write probe.
     pub renew: BTreeMap<UnitId, Epoch>,
+    /// The requests for singleton leases, by application UID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub singletons: BTreeMap<String, LeaseRequest>,
     /// The transaction and connection counts of each replica on the host, by unit.
     #[serde(default)]
     pub replica_stats: BTreeMap<UnitId, ReplicaStats>,
@@ -62,6 +66,9 @@ pub struct AgentReply {
     pub is_leader: bool,
     /// Leases granted. Each counts from the moment the agent *sent* the report.
     pub leases: BTreeMap<UnitId, Lease>,
+    /// The granted singleton leases, by application UID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub singletons: BTreeMap<String, Lease>,
     /// Latest store revision, by which an agent detects a stale watch.
     pub revision: Revision,
     /// Whether the server lacks the work report of the agent's session, as it does after a restart.

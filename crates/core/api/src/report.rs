@@ -185,6 +185,9 @@ pub struct InstanceReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub database_clients: Option<BTreeSet<Ipv4Net>>,
+    /// Up to three files that the program has written into its working directory, which its next restart discards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub written_files: Vec<String>,
 }
 
 impl InstanceReport {
@@ -203,6 +206,7 @@ impl InstanceReport {
             log_tail: Some(String::new()),
             isolation: None,
             database_clients: None,
+            written_files: Vec::new(),
         }
     }
 }
@@ -220,6 +224,12 @@ pub enum Dependency {
     Cache,
     /// The instance waits until its application's bucket exists in the object store.
     Bucket,
+    /// The instance waits until the host has mounted its application's volume.
+    Volume,
+    /// The singleton waits until the host holds its application's singleton lease.
+    Lease,
+    /// The singleton stays stopped while another revision of the same process runs.
+    OtherRevision,
     /// The instance waits until the host has downloaded the files of its release.
     Release,
     /// The instance waits until the release command of the application's first rollout has succeeded.
@@ -239,6 +249,9 @@ impl Dependency {
             Self::Database => "its database",
             Self::Cache => "its cache",
             Self::Bucket => "its bucket",
+            Self::Volume => "its volume",
+            Self::Lease => "the singleton lease",
+            Self::OtherRevision => "the other revision of the singleton",
             Self::Release => "its release",
             Self::ReleaseCommand => "the release command",
             Self::Predecessor => "an earlier instance to stop",

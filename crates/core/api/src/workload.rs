@@ -1,4 +1,4 @@
-//! Optional parts of an application's spec: cache, bucket, autoscaling and scheduled jobs.
+//! Optional parts of an application's spec: cache, bucket, volume, autoscaling and scheduled jobs.
 
 use dujiang_types::ParseError;
 use jiff::Timestamp;
@@ -28,6 +28,17 @@ pub struct CacheSpec {
 pub struct BucketSpec {
     /// The size in MiB beyond which uploads are refused.
     pub quota_mib: u32,
+}
+
+/// The persistent directory of the application with the same name, which is stored in the object store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicatedVolumeSpec {
+    /// The size in MiB beyond which writes are refused.
+    pub quota_mib: u32,
+    /// Whether several hosts mount the volume at once. This is safe only for files that are written once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
 }
 
 /// Adjusts `instances` to the load of the busiest instance. The target that needs more instances wins.

@@ -60,7 +60,7 @@ impl ScrapeJob {
     /// Lists the application's canary and serving instances on `hosts`, which are in `dc`, as targets from which to
     /// scrape metrics. `None` if there are no such instances.
     pub fn of(application: &Application, dc: &DcId, hosts: &[&Host]) -> Option<Self> {
-        let serving = application.status.instances_in(dc).serving;
+        let serving = application.routed_set(dc);
         let canary = application
             .status
             .canary_in(dc)

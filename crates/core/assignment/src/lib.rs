@@ -9,8 +9,11 @@ pub mod cache_failover;
 mod derived;
 pub mod placement;
 mod receiver;
+pub mod singleton_failover;
+
 mod storage;
 mod task;
+pub mod volume_task;
 
 pub use assignment::{
     Assignment, AssignmentPatch, PATCH_EVENT, PlatformSummary, SNAPSHOT_EVENT, Section,
@@ -18,5 +21,5 @@ pub use assignment::{
 };
 pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
 pub use receiver::AssignmentReceiver;
-pub use storage::{AssignedBucket, BucketReport, StorageAssignment, StorageReport};
+pub use storage::{AssignedBucket, BucketReport, StorageAssignment, StorageReport, bucket_name};
 pub use task::{Task, TaskState, Work, WorkReport};

@@ -35,6 +35,8 @@ pub struct Candidate<'a> {
     pub liveness: Liveness,
     /// Whether the host holds a replica of one of the application's units.
     pub has_replica: bool,
+    /// Whether the host belongs to the object store, and can therefore mount volumes.
+    pub is_storage_host: bool,
     /// Whether the host reports a serving instance of the application as ready.
     pub is_ready: bool,
 }
@@ -86,6 +88,11 @@ pub enum PlacementError {
         /// The application's security zone, which a suitable host must accept.
         zone: String,
     },
+    /// The application has a volume, but no host of the object store in this data center can run the application.
+    #[error(
+        "a volume is mounted only on the object store's hosts, and {0} has too few that are active, report, and accept this application"
+    )]
+    NoStorageHost(DcId),
     /// Every host in this data center that would suit the application lacks the free capacity for its instances.
     #[error(
         "no host in {0} has free capacity; an operator can add a host, or raise a host's spec.capacity"
@@ -211,6 +218,7 @@ impl Planner<'_> {
             .iter()
             .copied()
             .filter(|candidate| candidate.has_replica && candidate.liveness != Liveness::Lost)
+            .filter(|candidate| self.can_run(candidate))
             .collect();
         let (mut current, new): (Vec<&Candidate>, Vec<&Candidate>) = local
             .iter()
@@ -242,6 +250,8 @@ impl Planner<'_> {
             None
         } else if chosen.len() < eligible {
             Some(PlacementError::NoCapacity(dc.clone()))
+        } else if self.application.declared_volume().is_some() {
+            Some(PlacementError::NoStorageHost(dc.clone()))
         } else {
             Some(PlacementError::NoHost {
                 dc: dc.clone(),
@@ -259,6 +269,7 @@ impl Planner<'_> {
             .host
             .spec
             .accepts(HostRole::Applications, self.zone)
+            || !self.can_run(candidate)
         {
             return false;
         }
@@ -269,6 +280,11 @@ impl Planner<'_> {
         let may_wait = is_first && candidate.host.status.joined_at.is_none();
         candidate.phase == HostPhase::Active
             && (candidate.liveness == Liveness::Reporting || may_wait)
+    }
+
+    /// Whether the host can provide the application's volume, if the application has one.
+    fn can_run(&self, candidate: &Candidate) -> bool {
+        candidate.is_storage_host || self.application.declared_volume().is_none()
     }
 
     fn current(&self, candidate: &Candidate) -> Option<&InstancePlacement> {
@@ -328,6 +344,7 @@ impl Planner<'_> {
         Some(InstancePlacement {
             dc: candidate.host.spec.dc.clone(),
             has_replica: candidate.has_replica,
+            can_mount: candidate.is_storage_host && self.application.declared_volume().is_some(),
             cache_port: current
                 .map(|current| current.cache_port)
                 .or_else(|| free.next())?,
@@ -363,6 +380,7 @@ mod tests {
 
     fn candidate((id, host): &(HostId, Host)) -> Candidate<'_> {
         Candidate {
+            is_storage_host: false,
             id,
             host,
             phase: HostPhase::Active,

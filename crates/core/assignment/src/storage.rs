@@ -1,7 +1,7 @@
 //! The assignment and the report of a host of the object store. The host's agent and its S3 gateway exchange both as
 //! files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
@@ -41,6 +41,10 @@ pub struct AssignedBucket {
     pub quota_bytes: u64,
     /// Whether to create, serve or erase it. Absence from the assignment never erases a bucket.
     pub phase: BucketPhase,
+    /// If the bucket stores a volume, the UID of the application that may mount the volume, or an empty string if the
+    /// bucket must not be mounted. No application can reach such a bucket through the S3 API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_of: Option<String>,
 }
 
 /// The report of one S3 gateway: whether it can write to the object store, the state of replication, and the usage of
@@ -57,6 +61,8 @@ pub struct StorageReport {
     pub unreplicated_volumes: Option<usize>,
     /// The versions of the object store's key with which the S3 gateway was started.
     pub key_versions: Vec<u32>,
+    /// The UIDs of the buckets that the host has mounted as volumes, or may mount. The agent adds them.
+    pub mountable: BTreeSet<String>,
     /// The buckets that the S3 gateway has examined, by UID.
     pub buckets: BTreeMap<String, BucketReport>,
 }
@@ -85,4 +91,10 @@ pub enum BucketReport {
     Erased,
     /// The attempt has failed. The gateway's log has the cause.
     Failed,
+}
+
+/// The store's name for the bucket with this UID. A later bucket with the same id has another UID, and therefore never
+/// sees the earlier bucket's objects.
+pub fn bucket_name(uid: &str) -> String {
+    format!("dujiang-{uid}")
 }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::storage::StorageReport;
+use crate::volume_task::VolumeTask;
 
 /// The stored record of a task. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,8 @@ pub enum Work {
     },
     /// Imports or exports a dump on a unit's primary. Its result is a `DumpReport`.
     Dump(DumpTask),
+    /// Backs up or restores a volume.
+    Volume(Box<VolumeTask>),
     /// Runs a command with an application's bindings. Both its progress and its result are a `CommandOutput`.
     Command(Box<CommandRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
@@ -97,7 +100,11 @@ impl Work {
         match self {
             // By then, the process ID may be that of another session.
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
-            Self::Command(_) | Self::Preflight(_) | Self::Fault(_) | Self::RepairMember => false,
+            Self::Command(_)
+            | Self::Volume(_)
+            | Self::Preflight(_)
+            | Self::Fault(_)
+            | Self::RepairMember => false,
             // The runner recognizes a run that it has started before.
             Self::ResolveBranch { .. }
             | Self::Build { .. }

@@ -78,6 +78,9 @@ params! {
         /// Keeps the schema of the restored time, instead of applying the later migrations.
         #[serde(default)]
         pub keep_schema: bool,
+        /// Leaves the application's volume as it is, and restores only the databases.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub keep_volume: bool,
         /// The hosts that are confirmed to be powered off. The restore waits for the gateway of every other host.
         /// `former-hosts` stands for all removed hosts, including the hosts from before a restore of the whole
         /// platform.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use dujiang_api::bucket::BucketSpec;
+use dujiang_api::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Decoded, Document, Kind, Object};
 use dujiang_types::{DcId, ObjectMeta, Scope, ScopeLevel};
@@ -81,6 +82,7 @@ inventory! {
     flow_rules: FlowRuleSpec,
     applications: ApplicationSpec,
     buckets: BucketSpec,
+    replicated_volumes: ReplicatedVolumeSpec,
     units: UnitSpec,
     hosts: HostSpec,
 }
@@ -299,10 +301,15 @@ impl Inventory {
             .chain(volumes)
             .chain(snapshots)
             .chain(within(&self.disk_backups, scope).map(|backup| backup.status.requested))
-            .chain(
-                self.applications_in(scope)
-                    .map(|application| self.bucket_storage(application)),
-            )
+            .chain(self.applications_in(scope).flat_map(|application| {
+                [
+                    Self::bucket_storage(application, self.buckets.get(application.id())),
+                    Self::bucket_storage(
+                        application,
+                        self.replicated_volumes.get(application.id()),
+                    ),
+                ]
+            }))
             .chain([Allocation {
                 cpu: cpu_millis.div_ceil(1_000),
                 memory_mib,
@@ -344,12 +351,12 @@ impl Inventory {
         replicas as u64 * u64::from(size_mib)
     }
 
-    /// The storage that an application's bucket reserves, from its declaration until the bucket is purged.
-    fn bucket_storage(&self, application: &Object<ApplicationSpec>) -> Allocation {
-        let stored = self.buckets.get(application.id());
-        let spec = application
-            .declared_bucket()
-            .or(stored.map(|bucket| bucket.spec));
+    /// The storage that an application's bucket or volume reserves, from its declaration until it is purged.
+    fn bucket_storage<K: BucketBacked>(
+        application: &Object<ApplicationSpec>,
+        stored: Option<&Arc<Object<K>>>,
+    ) -> Allocation {
+        let spec = K::declared_by(application).or(stored.map(|bucket| bucket.spec));
         let usage = stored.and_then(|bucket| bucket.status.usage);
 
         Allocation::storage(spec.map_or(0, |spec| spec.storage_gib(usage)))

@@ -26,6 +26,7 @@ pub(crate) struct CommandLine(pub(crate) Vec<String>);
 pub(crate) struct ProcessDefinition {
     pub(crate) command: CommandLine,
     instances: Option<u16>,
+    singleton: bool,
     schedule: Option<String>,
     timeout_s: Option<u32>,
 }
@@ -39,6 +40,7 @@ impl ProcessDefinition {
         ProcessSpec {
             command: self.command.0.clone(),
             instances: self.instances,
+            singleton: self.singleton,
             schedule: self.schedule.clone(),
             timeout_s: self.timeout_s,
         }

@@ -6,7 +6,7 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::RouteRule;
 use dujiang_api::process::WEB;
-use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
+use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
 use dujiang_types::ids::check_name;
 use dujiang_types::{AppId, DcId, Scope};
 use serde::Deserialize;
@@ -81,6 +81,10 @@ pub struct Project {
     pub database: Option<DatabaseOptions>,
     pub cache: Option<CacheSpec>,
     pub bucket: Option<BucketSpec>,
+    volume: Option<ReplicatedVolumeSpec>,
+    #[serde(default)]
+    singleton: bool,
+    start_timeout_s: Option<u32>,
     #[serde(default)]
     pub services: Vec<AppId>,
     #[serde(default)]
@@ -237,6 +241,9 @@ impl Project {
     pub fn template(&self) -> InstanceTemplate {
         InstanceTemplate {
             bucket: self.bucket,
+            volume: self.volume,
+            singleton: self.singleton,
+            start_timeout_s: self.start_timeout_s,
             command: self.command.0.first().cloned().unwrap_or_default(),
             image: self.image.clone(),
             args: self.command.0.iter().skip(1).cloned().collect(),
@@ -273,6 +280,8 @@ impl Project {
         } = self;
 
         let mut parts = vec![
+            // The template omits these fields if they have their defaults.
+            json!({"volume": null, "singleton": false, "start_timeout_s": null}),
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),
         ];
@@ -285,7 +294,8 @@ impl Project {
                 .as_ref()
                 .map(|options| json!({"database_options": options})),
         );
-        parts.extend(self.instances.map(|count| json!({"instances": count})));
+        let instances = self.instances.or(self.singleton.then_some(1));
+        parts.extend(instances.map(|count| json!({"instances": count})));
         parts.extend(
             self.hosts_per_data_center
                 .map(|count| json!({"hosts_per_data_center": count})),

@@ -20,6 +20,7 @@ pub mod rebuild;
 pub mod restart;
 pub mod rpo;
 pub mod safety;
+pub mod singleton_lease;
 pub mod timing;
 mod view;
 

@@ -106,6 +106,12 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
 
     let report_now = Arc::new(Notify::new());
+    background.spawn(Arc::clone(&shared.singletons).run(
+        options.dir(),
+        options.host.clone(),
+        resources.clone(),
+        report_now.clone(),
+    ));
     let stopped = Arc::new(Notify::new());
     let reporter = Reporter::new(shared.clone(), resources.clone());
     let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
@@ -429,6 +435,7 @@ impl Agent {
         drop(self.shared.preflight.lock().await);
 
         lock(&self.shared.commands).clear();
+        self.shared.singletons.close();
         tokio::join!(
             self.instances.stop(),
             commands::stop_all(&self.shared.options)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::object_store::OBJECT_STORE;
 use dujiang_assignment::{StorageReport, Work};
 use dujiang_client::EndpointTasks;
 use dujiang_client::tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
@@ -78,6 +79,20 @@ impl Executor for HostExecutor {
         match work {
             Work::Database { unit, command } => Box::pin(self.run_command(unit, command, task)),
             Work::Dump(dump) => Box::pin(dumps::run(&self.shared, dump, task)),
+            Work::Volume(request) => {
+                let store = self
+                    .resources
+                    .borrow()
+                    .object_stores
+                    .get(OBJECT_STORE)
+                    .cloned();
+                Box::pin(crate::volume::run_task(
+                    &self.shared.options,
+                    store,
+                    request,
+                    task,
+                ))
+            }
             Work::ResolveBranch { pipeline } => {
                 Box::pin(builds::resolve(&self.shared, pipeline, task))
             }

@@ -139,6 +139,8 @@ impl Instances {
             .collect();
         let units = self.update_units(host, dc, resources, &keys, keyring);
         self.load_instance_key();
+        self.storage.apply(resources, host.address).await;
+
         let view = HostView {
             options: &self.options,
             host,
@@ -147,11 +149,12 @@ impl Instances {
             keyring,
             instance_key: self.instance_key.as_ref(),
             units: &units,
+            storage: self.storage.prepared.as_deref(),
         };
         self.dmz
             .apply(dmz_gateway(&view).into_iter().collect())
             .await;
-        self.storage.apply(resources, host.address).await;
+
         self.caches.apply(&view).await;
 
         let services = LocalServices {

@@ -43,6 +43,8 @@ mod runners;
 mod runtime;
 mod server;
 mod shared;
+mod singleton_leases;
+mod state_dir;
 mod storage;
 mod supervised;
 mod task;
@@ -50,6 +52,7 @@ mod trust;
 mod units_file;
 mod upgrade;
 mod versions;
+pub mod volume;
 
 pub use agent::run;
 pub use error::AgentError;

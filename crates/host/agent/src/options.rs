@@ -128,6 +128,21 @@ impl Options {
         Trash::within(&self.dir())
     }
 
+    /// The directory of the host's share of the object store.
+    pub(crate) fn storage_dir(&self) -> PathBuf {
+        self.dir().join("storage")
+    }
+
+    /// Resolves a bare program name beside the agent's executable, falling back to `PATH`.
+    pub(crate) fn resolve_program(&self, name: &str) -> PathBuf {
+        let beside = files::parent(&self.program).join(name);
+        if !name.contains('/') && beside.is_file() {
+            beside
+        } else {
+            PathBuf::from(name)
+        }
+    }
+
     /// The path of `keyring.json`, the file with the host's database passwords and application keys.
     pub(crate) fn keyring_file(&self) -> PathBuf {
         self.dir().join("keyring.json")

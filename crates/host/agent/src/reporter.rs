@@ -233,6 +233,7 @@ impl Reporter {
             instances: self.shared.instances(),
             caches: lock(&self.shared.caches).clone(),
             renew,
+            singletons: self.shared.singletons.requests(),
             replica_stats: stats,
             keys: self.shared.loaded_keys.report(
                 resources
@@ -301,6 +302,8 @@ impl Reporter {
         if !std::mem::replace(&mut self.connected, true) {
             tracing::info!("the control plane accepts reports again");
         }
+
+        self.shared.singletons.grant(reply.singletons, sent_ms);
 
         let handles = self.shared.handles();
         for (unit, lease) in reply.leases {
@@ -530,6 +533,7 @@ mod tests {
             std::future::pending::<()>().await;
         }
         Json(AgentReply {
+            singletons: BTreeMap::new(),
             is_leader: true,
             leases: BTreeMap::new(),
             revision: Revision(1),

@@ -25,6 +25,7 @@ use crate::member::MemberHandle;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
 use crate::runners::Builds;
+use crate::singleton_leases::SingletonLeases;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) loaded_keys: LoadedKeys,
     pub(crate) member: Arc<MemberHandle>,
     pub(crate) metrics: Metrics,
+    pub(crate) singletons: Arc<SingletonLeases>,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     /// The units that still have a data directory on this host, although they have no replica here and are not purged.
     pub(crate) unassigned_units: Mutex<Vec<UnitId>>,
@@ -86,6 +88,7 @@ impl Shared {
             loaded_keys: LoadedKeys::default(),
             member: Arc::default(),
             metrics: Metrics::default(),
+            singletons: Arc::default(),
             handles: Mutex::default(),
             unassigned_units: Mutex::default(),
             instances: Mutex::default(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_api::process::WORKER_MIN_READY;
 use dujiang_api::report::InstanceReport;
 use dujiang_service::process::{Process, ProcessSupervisor, Spec};
-use dujiang_service::sandbox::read_isolation;
+use dujiang_service::sandbox::{read_isolation, read_written_files};
 use futures_util::future::join_all;
 
 /// The time that a process gets to finish its in-flight requests after it was asked to stop, before it is killed.
@@ -113,6 +113,11 @@ impl ProcessSet {
                 failure: status.failure,
                 log_tail: None,
                 database_clients: None,
+                written_files: if process.revision > 0 {
+                    read_written_files(&process.spec.record)
+                } else {
+                    Vec::new()
+                },
                 isolation: status
                     .pid
                     .and_then(|_| read_isolation(&process.spec.record)),

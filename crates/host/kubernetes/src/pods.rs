@@ -49,6 +49,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         log_tail: None,
         isolation: None,
         database_clients: None,
+        written_files: Vec::new(),
     }
 }
 

@@ -434,6 +434,40 @@ tests:
               summary: "The object store is not Replicated"
               runbook_url: docs/runbooks/ObjectStoreDegraded.md
 
+  - name: singletons and volumes
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_singleton_ready{application="a"}', values: "0x10" }
+      - { series: 'dujiang_control_singleton_ready{application="b"}', values: "1x10" }
+      - { series: 'dujiang_control_replicated_volume_used_bytes{application="a"}', values: "90x10" }
+      - { series: 'dujiang_control_replicated_volume_used_bytes{application="b"}', values: "80x10" }
+      - { series: 'dujiang_control_replicated_volume_quota_bytes{application="a"}', values: "100x10" }
+      - { series: 'dujiang_control_replicated_volume_quota_bytes{application="b"}', values: "100x10" }
+      - { series: 'dujiang_control_replicated_volume_backup_overdue{application="a"}', values: "1x10" }
+      - { series: 'dujiang_control_replicated_volume_backup_overdue{application="b"}', values: "0x10" }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: SingletonNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, application: a }
+            exp_annotations:
+              summary: "A singleton of a is not ready"
+              runbook_url: docs/runbooks/SingletonNotReady.md
+      - eval_time: 8m
+        alertname: VolumeAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, application: a }
+            exp_annotations:
+              summary: "The volume of a is almost full"
+              runbook_url: docs/runbooks/VolumeAlmostFull.md
+      - eval_time: 8m
+        alertname: VolumeBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, application: a }
+            exp_annotations:
+              summary: "The volume of a has no recent backup"
+              runbook_url: docs/runbooks/VolumeBackupOverdue.md
+
   - name: durable caches without a primary or a replica
     interval: 1m
     input_series:

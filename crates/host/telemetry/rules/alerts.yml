@@ -549,6 +549,27 @@ groups:
         annotations:
           summary: "The object store is not {{ $labels.condition }}"
           runbook_url: docs/runbooks/ObjectStoreDegraded.md
+      - alert: SingletonNotReady
+        expr: max by (application) (dujiang_control_singleton_ready) == 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "A singleton of {{ $labels.application }} is not ready"
+          runbook_url: docs/runbooks/SingletonNotReady.md
+      - alert: VolumeAlmostFull
+        expr: max by (application) (dujiang_control_replicated_volume_used_bytes / dujiang_control_replicated_volume_quota_bytes) > 0.85
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The volume of {{ $labels.application }} is almost full"
+          runbook_url: docs/runbooks/VolumeAlmostFull.md
+      - alert: VolumeBackupOverdue
+        expr: max by (application) (dujiang_control_replicated_volume_backup_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The volume of {{ $labels.application }} has no recent backup"
+          runbook_url: docs/runbooks/VolumeBackupOverdue.md
       - alert: CacheUnavailable
         expr: max by (application) (dujiang_control_durable_cache_ready) == 0
         for: 1m

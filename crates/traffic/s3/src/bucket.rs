@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::replicated_volume::MARKER_FILE;
 use dujiang_assignment::BucketReport;
 use dujiang_service::lock;
 use dujiang_service::s3::xml;
@@ -36,6 +37,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     pub(crate) uid: String,
+    /// Whether the bucket stores a volume. Its writes do not pass the gateway, so it is measured continuously.
+    is_volume: bool,
     /// When a request of the bucket's application last ended with a server error.
     pub(crate) failed_at: Mutex<Option<Instant>>,
     state: Mutex<State>,
@@ -86,9 +89,10 @@ impl Drop for Reservation<'_> {
 }
 
 impl Bucket {
-    pub(crate) fn new(uid: String) -> Self {
+    pub(crate) fn new(uid: String, is_volume: bool) -> Self {
         Self {
             uid,
+            is_volume,
             ..Self::default()
         }
     }
@@ -103,7 +107,9 @@ impl Bucket {
         let state = lock(&self.state);
         let is_settled = match state.report {
             Some(BucketReport::Erased) => true,
-            Some(BucketReport::Measured(_)) => phase != BucketPhase::Erasing && !state.is_dirty,
+            Some(BucketReport::Measured(_)) => {
+                phase != BucketPhase::Erasing && !state.is_dirty && !self.is_volume
+            }
             Some(BucketReport::Failed) | None => false,
         };
 
@@ -182,7 +188,12 @@ impl Bucket {
         phase: BucketPhase,
     ) -> Result<BucketReport, Error> {
         match phase {
-            BucketPhase::Pending => upstream.create_bucket(&self.uid).await?,
+            BucketPhase::Pending => {
+                upstream.create_bucket(&self.uid).await?;
+                if self.is_volume {
+                    upstream.put(&self.uid, MARKER_FILE, String::new()).await?;
+                }
+            }
             BucketPhase::Active => {}
             BucketPhase::Erasing => {
                 return self.erase(upstream).await.map(|()| BucketReport::Erased);
@@ -210,6 +221,15 @@ impl Bucket {
             used_bytes: 0,
             measured_at: Timestamp::now(),
         };
+
+        if self.is_volume {
+            usage.objects = upstream.metadata_entries(&self.uid).await?;
+            usage.used_bytes = upstream
+                .stored_bytes(&self.uid)
+                .await?
+                .max(usage.objects * OBJECT_BYTES_MIN);
+            return Ok(usage);
+        }
 
         // Uploads come first, so that one that completes meanwhile is not missed.
         let mut uploads = Listing::uploads();

@@ -73,7 +73,7 @@ impl Gateway {
             for (uid, assigned) in assignment.buckets {
                 let bucket = match known.get(&assigned.id) {
                     Some((_, bucket)) if bucket.uid == uid => Arc::clone(bucket),
-                    _ => Arc::new(Bucket::new(uid)),
+                    _ => Arc::new(Bucket::new(uid, assigned.volume_of.is_some())),
                 };
                 buckets.insert(assigned.id.clone(), (assigned, bucket));
             }

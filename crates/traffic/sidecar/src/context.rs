@@ -54,6 +54,8 @@ pub(crate) struct Context {
     /// Notified when a replication check has proven new commits. It wakes the outbox relays, because a commit may have
     /// written a message.
     pub(crate) commits: Notify,
+    /// Whether this sidecar also relays the outbox of a primary on another host, because that host may have no instance.
+    pub(crate) relays_remote_outbox: bool,
     gateway: SocketAddr,
     bindings: PathBuf,
     /// The number of requests that the program has not responded to, by the epoch in which they were routed.
@@ -86,6 +88,7 @@ impl Context {
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
             commits: Notify::new(),
+            relays_remote_outbox: false,
             bindings: path,
             in_flight: Mutex::default(),
             identity,

@@ -90,7 +90,14 @@ async fn serve(
     on_start: impl FnOnce(u16),
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<Option<ExitStatus>> {
-    let context = Arc::new(Context::new(options.identity, options.bindings)?);
+    let mut context = Context::new(options.identity, options.bindings)?;
+    context.relays_remote_outbox = !options.template.runs_on_every_host()
+        && options
+            .launch
+            .as_ref()
+            .is_some_and(|launch| launch.sandbox.is_some());
+    let context = Arc::new(context);
+
     let sandbox = match &options.launch {
         Some(launch) => sandbox::create(launch, &options.template)?,
         None => None,

@@ -36,6 +36,8 @@ pub struct Sandbox {
     pub uid: u32,
     /// The platform's data directory, of which the program sees only its settings and working directory.
     pub data: PathBuf,
+    /// The directory with the files of the application's volume, which the program sees at `/volume`.
+    pub volume: Option<PathBuf>,
 }
 
 pub(crate) struct Program {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::replicated_volume::MOUNT_PATH;
 use dujiang_service::files;
 use dujiang_service::sandbox::{APP_DIR, Budget, Limits, Mount, Sandbox, Spec, read_policy};
 use dujiang_service::trash::Trash;
@@ -39,6 +40,10 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         uid: options.uid,
         dir: dir.into(),
         mounts,
+        persistent: options
+            .volume
+            .as_ref()
+            .map(|dir| Mount::writable(dir).at(MOUNT_PATH)),
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
         limits: Limits::of_instance(template.cpu_millis, template.memory_mib),
@@ -49,6 +54,7 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
 
     sandbox.confine_supervisor()?;
     sandbox.follow(Some(&policy))?;
+    sandbox.report_written_files()?;
     Ok(Some(sandbox))
 }
 

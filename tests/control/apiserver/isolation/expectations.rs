@@ -38,7 +38,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "applications" => json!({"command": "a", "data_centers": ["a"], "instances": 1,
             "routes": []}),
         "backups" => json!({"database": NAME, "repository": "a", "series": "a"}),
-        "buckets" => json!({"quota_mib": 1}),
+        "buckets" | "replicatedvolumes" => json!({"quota_mib": 1}),
         "caches" => json!({"application_uid": "a"}),
         "configs" => json!({"values": {}}),
         "databases" => json!({"application": NAME, "origin": "initial"}),

@@ -12,6 +12,7 @@ use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::rpo::HostStats;
+use dujiang_api::singleton::{LeaseAction, LeaseRequest};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
 };
@@ -297,6 +298,7 @@ impl HostState {
             instances: self.instances(&assignment)?,
             renew,
             caches: cache_reports(&assignment, &self.options.name, &world),
+            singletons: self.lease_requests(&assignment),
             replica_stats: BTreeMap::new(),
             keys: KeyReport {
                 loaded: assignment.platform.key_stamps.clone(),
@@ -312,6 +314,26 @@ impl HostState {
         })
     }
 
+    /// The requests for the host's singleton leases. Singletons stop instantly.
+    fn lease_requests(&self, assignment: &Assignment) -> BTreeMap<String, LeaseRequest> {
+        let requests = assignment.applications.values().filter_map(|application| {
+            let status = application.status.singleton.as_ref()?;
+            let action = if status.stopping {
+                LeaseAction::Release
+            } else {
+                LeaseAction::Renew
+            };
+            let request = LeaseRequest {
+                epoch: status.epoch,
+                action,
+            };
+
+            (status.host.as_ref() == Some(&self.options.name))
+                .then(|| (application.metadata.uid.clone(), request))
+        });
+        requests.collect()
+    }
+
     fn instances(&self, assignment: &Assignment) -> Option<BTreeMap<String, InstanceReport>> {
         let name = &self.options.name;
         let host = assignment.hosts.get(name)?;
@@ -325,7 +347,7 @@ impl HostState {
                 let crashes = status
                     .template(set.revision)
                     .is_some_and(|template| template.command == CRASHING_COMMAND);
-                for number in application.instance_numbers(&self.options.dc, set) {
+                for number in application.instance_numbers(name, set) {
                     let port = if number < FIRST_WORKER {
                         status.placement[name].port(number)
                     } else {
@@ -349,6 +371,7 @@ impl HostState {
                         log_tail: None,
                         isolation: None,
                         database_clients: None,
+                        written_files: Vec::new(),
                     };
                     reports.insert(format!("{id}-{number}"), report);
                 }
@@ -388,6 +411,7 @@ impl HostState {
                 let replica = self.replica(unit, &assignment, &mut world);
                 replica.ok_or("the replica is not open")?.execute(command)
             }
+            Work::Volume(task) => Ok(json!(super::storage::run_volume_task(task))),
             Work::Dump(_) => Ok(json!(DumpReport::default())),
             Work::Preflight(_) => Ok(json!(Findings {
                 certificates: Vec::new(),

@@ -1,6 +1,7 @@
 //! A fake S3 gateway, which creates and erases buckets instantly.
 
-use dujiang_api::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::bucket::{BucketPhase, BucketUsage, FileBackup};
+use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{BucketReport, StorageAssignment, StorageReport};
 use jiff::Timestamp;
 
@@ -20,10 +21,21 @@ pub(super) fn storage_report(assignment: &StorageAssignment) -> StorageReport {
     });
 
     StorageReport {
-        failure: None,
-        disk_failure: None,
         key_versions: assignment.key.numbers(),
         unreplicated_volumes: Some(0),
         buckets: buckets.collect(),
+        ..StorageReport::default()
     }
+}
+
+/// The result of a volume's task. A backup is named after the bucket that it has read.
+pub(super) fn run_volume_task(task: &VolumeTask) -> Option<FileBackup> {
+    (task.action == VolumeAction::BackUp).then(|| FileBackup {
+        id: task.bucket_uid.clone(),
+        time: Timestamp::now(),
+        bytes: 0,
+        consistent: true,
+        replaced: false,
+        key_version: task.passwords.active().number,
+    })
 }

@@ -285,6 +285,7 @@ impl Operator {
             source: None,
             without_replaced: false,
             keep_schema: false,
+            keep_volume: false,
             fenced: vec![FORMER_HOSTS.to_owned()],
         })
     }

@@ -32,6 +32,8 @@ use crate::{files, proc};
 pub const ENV_RECORD: &str = "DUJIANG_RECORD";
 /// The extension of the file beside the record in which the supervisor of a sandbox reports its isolation.
 pub(crate) const ISOLATION_EXTENSION: &str = "isolation";
+/// The extension of the file beside a process record that lists files which the sandboxed program has written.
+pub(crate) const WRITTEN_EXTENSION: &str = "written";
 /// How long to wait for a process to exit after `SIGKILL`. Only a process in uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -8,8 +8,8 @@ mod rate_limit;
 mod supervisor;
 
 pub use activity::{children_of, is_stopped};
-pub(crate) use handle::ISOLATION_EXTENSION;
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
+pub(crate) use handle::{ISOLATION_EXTENSION, WRITTEN_EXTENSION};
 pub use log::{append_log, remove_log, rotate, tail};
 pub(crate) use output::LimitedLog;
 pub use output::OutputRelay;

@@ -189,9 +189,14 @@ impl Worker {
             tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
         }
 
+        let written = self
+            .spec
+            .record
+            .with_extension(super::handle::WRITTEN_EXTENSION);
         let isolation = self.spec.record.with_extension(ISOLATION_EXTENSION);
-        if let Err(error) =
-            crate::files::remove_file(&self.spec.record).and(crate::files::remove_file(&isolation))
+        if let Err(error) = crate::files::remove_file(&self.spec.record)
+            .and(crate::files::remove_file(&isolation))
+            .and(crate::files::remove_file(&written))
         {
             tracing::warn!(process = self.spec.name, %error, "a process record cannot be removed");
         }

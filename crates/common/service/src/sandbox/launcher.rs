@@ -211,6 +211,12 @@ impl Sandbox {
             mounts = bubblewrap::standard_mounts(&spec, &tmp)?;
             mounts.extend(cgroup.iter().flat_map(Cgroup::mounts));
             mounts.extend_from_slice(&spec.mounts);
+            // This mount is the last, so that root creates no mount point among the program's own files.
+            mounts.extend(spec.persistent.clone());
+        } else if spec.persistent.is_some() {
+            return Err(io::Error::other(
+                "a volume needs a host that supports namespaces",
+            ));
         } else if is_root {
             chown(&tmp, Some(spec.uid), Some(spec.uid))?;
         }
@@ -270,6 +276,15 @@ impl Sandbox {
             let used = disk.volume.as_ref().ok()?.used_bytes().ok()?;
             Eviction::for_usage(used, disk.bytes)
         })
+    }
+
+    /// Tells the agent about the first files that the program writes into its working directory. Does nothing unless a
+    /// file system enforces the disk limit.
+    pub fn report_written_files(&self) -> io::Result<()> {
+        match self.disk.as_ref().map(|disk| &disk.volume) {
+            Some(Ok(volume)) => super::written::watch(Arc::downgrade(volume)),
+            _ => Ok(()),
+        }
     }
 
     /// What enforces the disk limit; `None` if nothing does.

@@ -15,6 +15,7 @@ mod policy;
 mod seccomp;
 mod spec;
 mod volume;
+mod written;
 
 pub use budget::Budget;
 pub use cgroup::Cgroup;
@@ -23,3 +24,4 @@ pub use launcher::{Sandbox, Support};
 pub use network::Network;
 pub use policy::{read_isolation, read_policy};
 pub use spec::{APP_DIR, EPHEMERAL_STORAGE_MIB, Limits, Mount, NetworkMode, Spec};
+pub use written::read_written_files;

@@ -33,6 +33,9 @@ pub struct Spec {
     pub dir: PathBuf,
     /// What the program sees besides the operating system, parents first.
     pub mounts: Vec<Mount>,
+    /// A mount whose files are stored elsewhere, so that the disk limit neither counts nor discards them.
+    #[serde(skip)]
+    pub persistent: Option<Mount>,
     /// The directories that are hidden from the program, even if they are below `/usr`, `/etc` or `/opt`.
     pub hidden: Vec<PathBuf>,
     /// The program's working directory, within one of the mounts.

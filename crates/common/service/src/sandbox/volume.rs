@@ -114,6 +114,15 @@ impl Volume {
         format!("/proc/{}/fd/{descriptor}", std::process::id())
     }
 
+    /// The path by which a child process can see what the program has written into its last writable mount.
+    pub(super) fn changes_path(&self) -> String {
+        format!(
+            "/proc/{}/fd/{}/upper1",
+            std::process::id(),
+            self.root.as_raw_fd()
+        )
+    }
+
     /// The disk space that the sandboxed program uses on this volume, in bytes. Each inode counts for at least one
     /// block, so that many empty files also reach the limit.
     pub(super) fn used_bytes(&self) -> io::Result<u64> {

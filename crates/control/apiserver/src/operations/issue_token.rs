@@ -93,9 +93,7 @@ impl Workflow for IssueTokenWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &IssueToken) -> ApiResult<Admission> {
         // A control server of the previous version does not know this workflow.
-        let cache = ctx.cluster.unguarded_snapshot();
-        let version = cache.platform_version.as_ref();
-        if version.is_some_and(|version| version.target.is_some()) {
+        if ctx.cluster.is_platform_upgrading() {
             let detail = "a service account's token cannot be requested during an upgrade; finalize the upgrade first";
             return Err(ApiError::new(Code::Rejected, detail));
         }

@@ -55,6 +55,7 @@ pub(crate) fn cache() -> ResourceCache {
     let mut shop: Application = resource("shop", spec);
     for name in all {
         let placement = InstancePlacement {
+            can_mount: false,
             dc: dc(name),
             has_replica: true,
             cache_port: 9004,

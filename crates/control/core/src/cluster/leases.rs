@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
+use dujiang_api::singleton::{self, LeaseRequest};
 use dujiang_api::unit::UnitSpec;
 use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
 use futures_util::future::join_all;
@@ -34,6 +35,7 @@ pub async fn record_agent_report(
 ) -> ApiResult<AgentReply> {
     let dc = report.dc.clone();
     let renew = report.renew.clone();
+    let requests = report.singletons.clone();
     let term = cluster.leader.term();
     let needs_work_report = cluster.observed().work_sessions.get(host) != Some(&report.session);
 
@@ -48,7 +50,9 @@ pub async fn record_agent_report(
     };
 
     let mut leases = BTreeMap::new();
+    let mut singletons = BTreeMap::new();
     if current {
+        singletons = grant_singletons(cluster, host, requests);
         cluster.events.agent_reported(host);
         // Followers record reports but grant nothing. Grants run concurrently, so that no unit delays
         // another.
@@ -65,10 +69,36 @@ pub async fn record_agent_report(
     let revision = cluster.unguarded_snapshot().revision;
     Ok(AgentReply {
         is_leader: term.is_some(),
+        singletons,
         leases,
         revision,
         needs_work_report,
     })
+}
+
+/// Handles a host's requests for singleton leases, and returns the granted leases by application UID.
+fn grant_singletons(
+    cluster: &Cluster,
+    host: &HostId,
+    requests: BTreeMap<String, LeaseRequest>,
+) -> BTreeMap<String, Lease> {
+    let mut granted = BTreeMap::new();
+    for (uid, request) in requests {
+        if let Some(term) = cluster.leader.term()
+            && let Some(lease) = cluster.singleton_leases().get_mut(&uid)
+            && lease.handle(term, host, request, cluster.now_ms())
+        {
+            granted.insert(
+                uid,
+                Lease {
+                    epoch: request.epoch,
+                    ttl_ms: singleton::LEASE_MS,
+                },
+            );
+        }
+    }
+
+    granted
 }
 
 /// Grants a lease if the committed unit allows it. The grant is recorded before the response, so that no other replica

@@ -1,10 +1,12 @@
 //! Collects the reports about the gateways and instances through which a unit's requests pass.
 
 use dujiang_api::Kind as _;
+use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec, KeySource};
 use dujiang_api::protocol::AgentReport;
+use dujiang_api::report::InstanceReport;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_types::UnitId;
+use dujiang_types::{HostId, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::path::{HostPath, PartState, RequestPath};
 
@@ -30,12 +32,15 @@ pub(crate) fn request_path(
     };
 
     let fresh_ms = Timing::of(unit.status.timing).fresh_ms;
+    let fresh_report = |host: &HostId| {
+        let seen = observed.agents.get(host)?;
+        (cluster.age_ms(seen.at) <= fresh_ms).then_some(&seen.report)
+    };
     let hosts = unit.status.placement.iter().filter_map(|(dc, placement)| {
-        let seen = observed.agents.get(&placement.host)?;
-        if cluster.age_ms(seen.at) > fresh_ms {
-            return None;
-        }
-        Some((dc.clone(), host_path(application, &seen.report)?))
+        Some((
+            dc.clone(),
+            host_path(application, &placement.host, &fresh_report)?,
+        ))
     });
 
     RequestPath {
@@ -48,29 +53,62 @@ pub(crate) fn request_path(
 
 /// Returns the state of the gateway, instances and cache through which an application's requests pass on one host.
 /// `None` until the host's agent has started to supervise its gateway.
-fn host_path(application: &Application, report: &AgentReport) -> Option<HostPath> {
+fn host_path<'a>(
+    application: &Application,
+    host: &HostId,
+    fresh_report: &dyn Fn(&HostId) -> Option<&'a AgentReport>,
+) -> Option<HostPath> {
+    let report = fresh_report(host)?;
     let gateway = report.instances.get("gateway")?;
-    let process = |suffix: &dyn std::fmt::Display| {
-        report
-            .instances
-            .get(&format!("{}-{suffix}", application.id()))
-    };
+    let cache = report.instances.get(&format!("{}-cache", application.id()));
+
+    let serving = application.routed_set(&report.dc);
+    let template = application.status.template(serving.revision);
+    let command = template.map_or(&application.spec.command, |template| &template.command);
 
     // An application that is suspended, or has only workers, is meant to have no web instance.
-    let serving = application.status.instances_in(&report.dc).serving;
-    let numbers = application.web_numbers(serving);
-    let instances = if numbers.is_empty() || !application.is_active() {
+    let instances = if command.is_empty() || !application.is_active() {
         PartState::Ready
+    } else if template.is_none_or(InstanceTemplate::runs_on_every_host) {
+        PartState::of(web_instances(application, host, report))
     } else {
-        PartState::of(numbers.filter_map(|number| process(&number)))
+        // Requests reach an instance on another host through that host's gateway.
+        let hosts = application.status.placement.keys();
+        let reachable = hosts
+            .filter_map(|other| Some((other, fresh_report(other)?)))
+            .filter(|(_, report)| {
+                report
+                    .instances
+                    .get("gateway")
+                    .is_some_and(|gateway| gateway.ready)
+            });
+        PartState::of(
+            reachable.flat_map(|(other, report)| web_instances(application, other, report)),
+        )
     };
 
     Some(HostPath {
         gateway: PartState::of([gateway]),
         instances,
-        cache: process(&"cache").map_or(PartState::Ready, |cache| PartState::of([cache])),
+        cache: cache.map_or(PartState::Ready, |cache| PartState::of([cache])),
         revision: serving.revision,
     })
+}
+
+/// The reports of the web instances on `host` to which gateways send the application's requests.
+fn web_instances<'a>(
+    application: &Application,
+    host: &HostId,
+    report: &'a AgentReport,
+) -> Vec<&'a InstanceReport> {
+    let numbers = application.web_numbers(host, application.routed_set(&report.dc));
+    numbers
+        .filter_map(|number| {
+            report
+                .instances
+                .get(&format!("{}-{number}", application.id()))
+        })
+        .collect()
 }
 
 /// Whether gateways send all of the application's requests to the nearest instance, as `CompiledApplication::is_active_active`

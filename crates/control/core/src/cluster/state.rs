@@ -20,6 +20,7 @@ use dujiang_types::version::Build;
 use dujiang_types::{Code, DcId, HostId, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::ControllerState;
+use dujiang_unit::singleton_lease::SingletonLease;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
@@ -88,6 +89,7 @@ pub struct Cluster {
     started: Instant,
     observed: Mutex<Observed>,
     units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
+    singleton_leases: Mutex<BTreeMap<String, SingletonLease>>,
     extensions: Extensions,
     this: Weak<Self>,
 }
@@ -136,6 +138,7 @@ impl Cluster {
             metrics: Metrics::default(),
             observed: Mutex::default(),
             units: Mutex::default(),
+            singleton_leases: Mutex::default(),
             versioned,
             kinds,
             clock,
@@ -321,6 +324,13 @@ impl Cluster {
         Timing::of(self.unguarded_snapshot().timing())
     }
 
+    /// Whether an upgrade of the platform is not finalized, so that hosts and servers may run the previous version.
+    pub fn is_platform_upgrading(&self) -> bool {
+        let cache = self.unguarded_snapshot();
+        let version = cache.platform_version.as_ref();
+        version.is_some_and(|version| version.target.is_some())
+    }
+
     /// Whether a host's agent has reported to this server recently enough for the platform's timing profile. False if
     /// the agent has never reported.
     pub fn is_reporting(&self, host: &HostId) -> bool {
@@ -357,6 +367,12 @@ impl Cluster {
     pub fn unit(&self, unit: &UnitId) -> Arc<UnitCell> {
         let create = || Arc::new(UnitCell::new(ControllerState::new(self.now_ms())));
         Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
+    }
+
+    /// Locks and returns the singleton leases that this server may grant, by application UID. The singleton controller
+    /// adds and ends them. Release the guard quickly, because lease renewals need the same lock.
+    pub fn singleton_leases(&self) -> MutexGuard<'_, BTreeMap<String, SingletonLease>> {
+        lock(&self.singleton_leases)
     }
 
     /// Stores a gateway's report, adds its response counts to the units' health data, and wakes the controllers.

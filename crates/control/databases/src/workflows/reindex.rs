@@ -32,9 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::import_steps::check_open;
 use super::locks::DATABASE;
-use super::steps::{
-    COPY_TIMEOUT_S, change_approval, check_unlinked, is_platform_upgrading, retry_on_primary,
-};
+use super::steps::{COPY_TIMEOUT_S, change_approval, check_unlinked, retry_on_primary};
 use crate::agents::{self, Poll};
 
 /// The number of moves after which a reindex gives up. The limit is low because the unit is closed while the moves keep
@@ -88,7 +86,7 @@ impl Workflow for ReindexWorkflow {
         ReindexDatabase { database, to }: &ReindexDatabase,
     ) -> ApiResult<Admission> {
         let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        if is_platform_upgrading(&ctx.cluster) {
+        if ctx.cluster.is_platform_upgrading() {
             return Err(rejected(
                 "hosts of the previous version cannot reindex; run `dujiang platform finalize` first",
             ));

@@ -14,6 +14,8 @@
 //! 4. `switch`, `record-switch`: activate the copies, and wait until the backup repositories record the switch.
 //! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again, and start a new backup series.
 //!
+//! A volume is copied in `restore-volume`, and is replaced in `switch-volume` while the units are closed.
+//!
 //! The step `switch` is the point of no return. A failure before that step reopens the units with their data unchanged,
 //! and deletes the copies.
 //!
@@ -42,6 +44,7 @@ use super::restore_steps::{Attempt, RestoreState, unconfirmed_gateways, undo_clo
 use super::steps::{APPROVAL_TTL, CALL_INTERVAL, COPY_TIMEOUT_S};
 use super::{barrier, locks};
 use crate::recorder;
+use crate::volumes::restore::{self as volume, VolumeStep};
 
 /// The steps that follow the reopening of the units. During these steps a second restore may start, because the first
 /// restore may be stuck on a copy that is lost.
@@ -53,6 +56,7 @@ pub(super) enum RestoreStep {
     Restore,
     Open,
     Prepare,
+    RestoreVolume,
     Close,
     Seal,
     Archive,
@@ -63,10 +67,34 @@ pub(super) enum RestoreStep {
     /// Waits until the backup repositories record the switch. Without this step, a restore of the whole platform after
     /// the reopening could return to the discarded data.
     RecordSwitch,
+    SwitchVolume,
     Reopen,
     Promote,
     BackUp,
     RecordLineage,
+    ArchiveVolume,
+}
+
+impl RestoreStep {
+    fn of_volume(self) -> Option<VolumeStep> {
+        match self {
+            Self::RestoreVolume => Some(VolumeStep::Restore),
+            Self::SwitchVolume => Some(VolumeStep::Switch),
+            Self::ArchiveVolume => Some(VolumeStep::Archive),
+            _ => None,
+        }
+    }
+}
+
+/// Whether the restore concerns a volume and nothing else, because the application has no database.
+fn has_only_volume(cluster: &Cluster, params: &RestoreApplication) -> bool {
+    let cache = cluster.unguarded_snapshot();
+    let has_unit = cache
+        .units
+        .values()
+        .any(|unit| unit.spec.application == params.application);
+
+    !has_unit && volume::volume_of(&cache, params).is_some()
 }
 
 pub(super) struct RestoreApplicationWorkflow;
@@ -81,6 +109,7 @@ impl Workflow for RestoreApplicationWorkflow {
         Step::new(RestoreStep::Restore, "restore").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::Open, "open").timeout_s(3600),
         Step::new(RestoreStep::Prepare, "prepare").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RestoreStep::RestoreVolume, "restore-volume").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::Close, "close").timeout_s(60),
         Step::new(RestoreStep::Seal, "seal")
             .timeout_s(120)
@@ -101,16 +130,20 @@ impl Workflow for RestoreApplicationWorkflow {
             .timeout_s(3600)
             .point_of_no_return(),
         Step::new(RestoreStep::RecordSwitch, "record-switch"),
+        Step::new(RestoreStep::SwitchVolume, "switch-volume"),
         Step::new(RestoreStep::Reopen, "reopen").timeout_s(3600),
         Step::new(RestoreStep::Promote, AFTER_REOPENING[0]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::BackUp, AFTER_REOPENING[1]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::RecordLineage, AFTER_REOPENING[2]).timeout_s(3600),
+        Step::new(RestoreStep::ArchiveVolume, "archive-volume").timeout_s(COPY_TIMEOUT_S),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
     fn locks(cache: &ResourceCache, params: &RestoreApplication) -> Vec<Lock> {
-        locks::restore(cache, &params.application)
+        let mut locks = locks::restore(cache, &params.application);
+        locks.extend(volume::lock(cache, params));
+        locks
     }
 
     fn overrides(_: &RestoreApplication, holder: &Operation) -> bool {
@@ -125,13 +158,24 @@ impl Workflow for RestoreApplicationWorkflow {
         params: &RestoreApplication,
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
+        let volume = volume::summary(&ctx.cluster, params)?;
+        if has_only_volume(&ctx.cluster, params) {
+            return Ok(Admission::new(volume.unwrap_or_default()).approval(APPROVAL_TTL));
+        }
+
         let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
         request.check_reports(&ctx.cluster)?;
 
-        Ok(Admission::new(restore_checks::summary(params)).approval(APPROVAL_TTL))
+        let mut summary = vec![restore_checks::summary(params)];
+        summary.extend(volume);
+        Ok(Admission::new(summary.join("; ")).approval(APPROVAL_TTL))
     }
 
     async fn dry_run(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
+        if has_only_volume(cluster, params) {
+            return Ok(Vec::new());
+        }
+
         let request = Box::pin(restore_checks::validate(cluster, params)).await?;
         Box::pin(request.check_repositories(cluster)).await?;
         Ok(Vec::new())
@@ -144,6 +188,14 @@ impl Workflow for RestoreApplicationWorkflow {
         operation: &mut Operation,
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
+        if let Some(step) = step.of_volume() {
+            return Box::pin(volume::run(ctx, params, step, operation)).await;
+        }
+        // The step `plan` leaves no state if there is no database to restore.
+        if state.is_none() && (step != RestoreStep::Plan || has_only_volume(&ctx.cluster, params)) {
+            return Ok(Progress::Done);
+        }
+
         // Safety needs only the check at `Confirm`. The earlier checks avoid making copies and closing the application
         // for a restore that would fail at `Confirm`.
         if matches!(
@@ -191,6 +243,9 @@ impl Workflow for RestoreApplicationWorkflow {
                         .await,
                 )
             }
+            RestoreStep::RestoreVolume | RestoreStep::SwitchVolume | RestoreStep::ArchiveVolume => {
+                Ok(Progress::Done)
+            }
             RestoreStep::Reopen => attempt.reopen(),
             RestoreStep::Promote => Box::pin(attempt.promote()).await,
             RestoreStep::BackUp => Box::pin(attempt.back_up()).await,
@@ -200,10 +255,13 @@ impl Workflow for RestoreApplicationWorkflow {
 
     async fn undo(
         ctx: &mut Context,
-        _: &RestoreApplication,
+        params: &RestoreApplication,
         step: RestoreStep,
         state: &Self::State,
     ) -> ApiResult<()> {
+        if step == RestoreStep::RestoreVolume {
+            return volume::undo(ctx, params).await;
+        }
         let Some(restore) = state else {
             return Ok(());
         };

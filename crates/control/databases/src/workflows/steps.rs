@@ -35,13 +35,6 @@ pub(super) fn change_approval(cluster: &Cluster) -> Option<Duration> {
         .then_some(APPROVAL_TTL)
 }
 
-/// Whether hosts may still run the previous version of the platform, which cannot decode a newer command.
-pub(super) fn is_platform_upgrading(cluster: &Cluster) -> bool {
-    let cache = cluster.unguarded_snapshot();
-    let version = cache.platform_version.as_ref();
-    version.is_some_and(|version| version.target.is_some())
-}
-
 /// Fails if the unit is in logical replication with another unit, because of an unfinished split or upgrade, or with
 /// the source of an online import. The error names the remedy.
 pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {

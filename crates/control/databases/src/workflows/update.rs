@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use super::locks;
 use super::reindex::closed_move_rejection;
-use super::steps::{CALL_INTERVAL, change_approval, is_platform_upgrading};
+use super::steps::{CALL_INTERVAL, change_approval};
 use crate::agents;
 use crate::dependencies::reported;
 
@@ -230,7 +230,7 @@ async fn check_dependencies(
     let primary = reported(&ObservedState::of(cluster, unit), &unit.status.home).to_vec();
 
     // Hosts of the platform's previous version neither report dependencies nor probe them.
-    if primary.is_empty() && is_platform_upgrading(cluster) {
+    if primary.is_empty() && cluster.is_platform_upgrading() {
         return Ok(());
     }
 

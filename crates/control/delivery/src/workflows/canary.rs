@@ -140,6 +140,7 @@ pub(super) async fn request(
         traffic: preview(operation),
         is_held,
     };
+    let is_singleton = spec.template.singleton;
     let rollout = admission::new_object(application.name(), spec).in_scope(application.scope());
 
     let when = if is_held {
@@ -147,10 +148,14 @@ pub(super) async fn request(
     } else {
         ""
     };
-    let reason = format!(
-        "{} starts in all data centers{when}",
-        records.release.name()
-    );
+    let reason = if is_singleton {
+        format!("{} starts as a singleton{when}", records.release.name())
+    } else {
+        format!(
+            "{} starts in all data centers{when}",
+            records.release.name()
+        )
+    };
     operation.status.log("starting", reason, ctx.cluster.now());
     Ok(ctx.txn.save(&rollout)?)
 }

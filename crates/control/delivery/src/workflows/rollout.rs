@@ -20,7 +20,7 @@ use dujiang_access::Action;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::RELEASE;
+use dujiang_api::process::{RELEASE, START_TIMEOUT_S_MAX};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_applications::commands;
 use dujiang_control_core::Cluster;
@@ -42,6 +42,8 @@ use super::plan::{Mode, Plan, Records, RolloutRequest, put};
 use super::{canary, first_rollout, release_command, schema};
 
 const MIGRATION_TIMEOUT_S: u64 = 24 * 3600;
+/// The timeout of a step that waits for instances: ten minutes for old instances to stop, and the longest start timeout.
+const INSTANCES_TIMEOUT_S: u64 = 600 + START_TIMEOUT_S_MAX as u64;
 const QUOTED_FINDINGS_MAX: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,7 +84,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             .timeout_s(commands::STEP_TIMEOUT_S)
             .while_paused(),
         Step::new(RolloutStep::Start, "start")
-            .timeout_s(600)
+            .timeout_s(INSTANCES_TIMEOUT_S)
             .while_paused(),
         Step::new(RolloutStep::Verify, "verify")
             .timeout_s(120)
@@ -92,7 +94,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             .timeout_s(120)
             .while_paused(),
         Step::new(RolloutStep::Finalize, "finalize")
-            .timeout_s(600)
+            .timeout_s(INSTANCES_TIMEOUT_S)
             .point_of_no_return(),
         Step::new(RolloutStep::Contract, "contract").timeout_s(MIGRATION_TIMEOUT_S),
         Step::new(RolloutStep::Record, "record").timeout_s(120),
@@ -273,6 +275,7 @@ fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
         .canary
         .as_ref()
         .filter(|canary| canary.is_ready && canary.traffic.window > 0)
+        .filter(|_| !replaces_singleton(application))
     else {
         return false;
     };
@@ -290,6 +293,17 @@ fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
             && instance.ready
             && ![0, canary.revision].contains(&instance.revision)
     })
+}
+
+/// Whether the canary runs instead of the stable web process, because both are singletons.
+fn replaces_singleton(application: &Application) -> bool {
+    let status = &application.status;
+    let canary = status
+        .canary
+        .as_ref()
+        .and_then(|canary| status.template(canary.revision));
+
+    application.spec.singleton && canary.is_some_and(|template| template.singleton)
 }
 
 async fn advance<P: RolloutRequest>(
@@ -343,7 +357,17 @@ async fn advance<P: RolloutRequest>(
         }
         RolloutStep::Verify => return canary::probe(cluster, &records, operation).await,
         RolloutStep::Analyze
+            if replaces_singleton(records.application()?) && !operation.status.paused =>
+        {
+            operation.status.log(
+                "not-analyzed",
+                "a singleton has no canary analysis, because the old version has stopped",
+                cluster.now(),
+            );
+        }
+        RolloutStep::Analyze
             if !progress.is_first
+                && !replaces_singleton(records.application()?)
                 && !is_rollback
                 && !records.application()?.spec.command.is_empty() =>
         {
@@ -357,6 +381,7 @@ async fn advance<P: RolloutRequest>(
             return finalize(ctx, records, is_rollback, progress, operation).await;
         }
         RolloutStep::Record => {
+            warn_of_written_files(cluster, &progress.application, operation);
             operation.status.log(
                 "completed",
                 format!(
@@ -378,6 +403,29 @@ async fn advance<P: RolloutRequest>(
     }
 
     Ok(Progress::Done)
+}
+
+/// Warns if an instance keeps files in its working directory, because the program may expect them to last.
+fn warn_of_written_files(cluster: &Cluster, application: &str, operation: &mut Operation) {
+    let observed = cluster.observed();
+    let mut instances = observed
+        .agents
+        .values()
+        .flat_map(|seen| &seen.report.instances);
+    let writer = instances.find(|(name, report)| {
+        !report.written_files.is_empty()
+            && name
+                .rsplit_once('-')
+                .is_some_and(|(owner, _)| owner == application)
+    });
+
+    if let Some((_, report)) = writer {
+        let files = report.written_files.join(", ");
+        let warning = format!(
+            "the program has written files in /app, which its next restart discards: {files}; keep lasting files in a volume"
+        );
+        operation.status.log("warning", warning, cluster.now());
+    }
 }
 
 /// Returns the application spec that must be stored before the rollout, so that migrations, the release command and the

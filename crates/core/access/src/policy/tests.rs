@@ -66,12 +66,13 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
-        Action::ApplicationsRestart if role == Role::Operator => true,
+        Action::ApplicationsRestart | Action::ApplicationsBackup if role == Role::Operator => true,
         Action::ResourcesWrite
         | Action::ResourcesDelete
         | Action::WorkloadsRestore
         | Action::ApplicationsExec
         | Action::ApplicationsRestart
+        | Action::ApplicationsBackup
         | Action::ApplicationsRun => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }

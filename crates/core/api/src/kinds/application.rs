@@ -155,6 +155,7 @@ impl Kind for ApplicationSpec {
 
         validate_resources(spec, others, errors);
         validate_cache(spec, old, errors);
+        super::stateful::validate(spec, old, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
         validate_affinity(spec, errors);

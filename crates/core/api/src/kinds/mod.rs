@@ -5,6 +5,7 @@ mod datacenter;
 mod host;
 mod processes;
 mod settings;
+mod stateful;
 mod unit;
 
 use crate::registry::Registry;
@@ -22,6 +23,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::unit::UnitSpec>();
     registry.register::<crate::migration::MigrationSetSpec>();
     registry.register::<crate::bucket::BucketSpec>();
+    registry.register::<crate::replicated_volume::ReplicatedVolumeSpec>();
     registry.register::<crate::settings::ConfigSpec>();
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use crate::instances::INSTANCES_MAX;
 use crate::platform::ApplicationSpec;
-use crate::process::{ProcessSpec, RELEASE, TIMEOUT_S_MAX, WEB};
+use crate::process::{ProcessSpec, RELEASE, START_TIMEOUT_S_MAX, TIMEOUT_S_MAX, WEB};
 use crate::variables::refers_to_setting;
 use crate::workload::next_tick;
 
@@ -27,6 +27,12 @@ pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         !spec.args.iter().any(|arg| refers_to_setting(arg)),
         "spec.args",
         SETTING_IN_ARGUMENT,
+    );
+
+    errors.range(
+        "spec.start_timeout_s",
+        spec.start_timeout_s.unwrap_or(1),
+        1..=START_TIMEOUT_S_MAX.into(),
     );
 
     errors.length("spec.processes", spec.processes.len(), 0..=PROCESSES_MAX);
@@ -80,6 +86,11 @@ fn validate_process(name: &str, process: &ProcessSpec, errors: &mut FieldErrors)
         SETTING_IN_ARGUMENT,
     );
 
+    errors.require(
+        !process.singleton || process.worker_count(name) == 1,
+        field,
+        "only a worker with one instance can be a singleton",
+    );
     if process.is_worker(name) {
         errors.require(
             process.timeout_s.is_none(),

@@ -177,6 +177,9 @@ impl Export<'_> {
                 ("Databases", "Durable caches", "Caching")
             }
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
+            Meter::Storage if plural == "replicatedvolumes" => {
+                ("Storage", "Replicated volumes", "File Storage")
+            }
             Meter::Storage if plural == "buckets" => ("Storage", "Buckets", "Object Storage"),
             Meter::Storage => ("Storage", "Disks", "Block Storage"),
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),

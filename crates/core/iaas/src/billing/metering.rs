@@ -9,9 +9,11 @@
 //! first interval and opens a second.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dujiang_api::Kind as _;
-use dujiang_api::bucket::BucketPhase;
+use dujiang_api::Object;
+use dujiang_api::bucket::{BucketBacked, BucketPhase};
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -186,7 +188,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         let instances = if spec.suspended {
             0
         } else {
-            spec.instance_count() * inventory.host_count(application)
+            spec.total_instance_count(inventory.host_count(application))
         };
 
         for (payer, percent) in shares(inventory, &application.path(), owner) {
@@ -229,14 +231,17 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     all
 }
 
-/// The current usage of all buckets, by payer and store key. A bucket is billed to its tenant from its creation until
+/// The current usage of buckets or volumes, by payer and store key. Each is billed to its tenant from its creation until
 /// the bucket or its application is deleted.
-fn bucket_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
+fn bucket_usage<'a, K: BucketBacked>(
+    inventory: &Inventory,
+    buckets: impl Iterator<Item = &'a Arc<Object<K>>>,
+) -> BTreeMap<(String, String), Usage> {
     let mut all = BTreeMap::new();
-    for (id, bucket) in &inventory.buckets {
+    for bucket in buckets {
         let has_owner = inventory
             .applications
-            .get(id)
+            .get(bucket.id())
             .is_some_and(|application| application.metadata.deleted_at.is_none());
         if !has_owner
             || bucket.metadata.deleted_at.is_some()
@@ -316,7 +321,11 @@ impl Metering {
     /// start again with [`Self::resume`].
     pub fn scan(&mut self, inventory: &Inventory, time: ScanTime) -> Vec<Transition> {
         let mut current = current_usage(inventory);
-        current.extend(bucket_usage(inventory));
+        current.extend(bucket_usage(inventory, inventory.buckets.values()));
+        current.extend(bucket_usage(
+            inventory,
+            inventory.replicated_volumes.values(),
+        ));
         for key in self.0.keys() {
             // A purged resource was deleted at an unknown time after the previous scan.
             let gone = || Usage {

@@ -8,6 +8,7 @@ mod kubernetes;
 mod processes;
 mod releases;
 pub(crate) mod sandboxed;
+mod stateful;
 mod workloads;
 
 use std::collections::BTreeMap;

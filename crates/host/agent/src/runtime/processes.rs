@@ -13,6 +13,7 @@ use std::{fs, io};
 use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::process::ProcessType;
+use dujiang_api::replicated_volume::MOUNT_PROCESS;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
 use dujiang_service::process::{Priority, Record, Spec};
@@ -25,8 +26,10 @@ use nix::unistd::geteuid;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
+use super::stateful::{self, Attachment};
 use super::{HostView, Releases, Runtime, sandboxed};
 use crate::commands::{self, Preparation, Preparations};
+use crate::state_dir::StateDir;
 use crate::supervised::{DesiredProcess, GRACE, ProcessSet, stop_recorded};
 
 /// The base of the Unix user IDs of sandboxed programs. A program's user ID is this value plus one of its ports, which
@@ -51,9 +54,41 @@ struct Reservation {
     release: Option<PathBuf>,
     uid: u32,
     grace: Duration,
+    state: StateDir,
+    /// The name of the process, if the instance is a singleton.
+    singleton: Option<String>,
 }
 
 impl Reservation {
+    fn of(view: &HostView<'_>, workload: &Workload, root: &Path, first_port: u16) -> Self {
+        let dir = root.join(workload.name.as_str());
+        let template = &workload.template;
+
+        Self {
+            application_uid: workload.application.metadata.uid.clone(),
+            release: template.release.as_ref().map(|release| release.dir(&dir)),
+            uid: UID_BASE + u32::from(first_port),
+            grace: template.grace_period(),
+            state: stateful::state_dir(view, workload),
+            singleton: template.singleton.then(|| workload.process.clone()),
+            dir,
+        }
+    }
+
+    /// The reservation of a process that serves the instances, such as a proxy, and is not a singleton itself.
+    fn for_helper(&self) -> Self {
+        Self {
+            singleton: None,
+            ..self.clone()
+        }
+    }
+
+    fn is_same_singleton(&self, other: &Self) -> bool {
+        self.singleton.is_some()
+            && self.singleton == other.singleton
+            && self.application_uid == other.application_uid
+    }
+
     /// The working directory of the instance `APPLICATION-NUMBER`.
     fn workdir(&self, instance: &str) -> PathBuf {
         self.dir
@@ -151,7 +186,12 @@ impl Processes {
 
     /// Stops the outdated instances in the background. A desired instance that needs the name or the port of a stopping
     /// instance is marked as unable to start yet.
-    fn retire(&mut self, desired: &mut [DesiredProcess], trash: &Trash) {
+    fn retire(
+        &mut self,
+        desired: &mut [DesiredProcess],
+        reservations: &BTreeMap<String, Reservation>,
+        trash: &Trash,
+    ) {
         for (name, (process, supervisor)) in self.instances.take_outdated(desired) {
             let Some(reservation) = self.reservations.remove(&name) else {
                 continue;
@@ -189,7 +229,12 @@ impl Processes {
                     .stopping
                     .values()
                     .any(|stopping| stopping.report.address == address);
-            if is_port_taken || self.stopping.contains_key(&process.spec.name) {
+            let has_predecessor = reservations.get(&process.spec.name).is_some_and(|own| {
+                self.stopping
+                    .values()
+                    .any(|stopping| stopping.reservation.is_same_singleton(own))
+            });
+            if is_port_taken || has_predecessor || self.stopping.contains_key(&process.spec.name) {
                 process.can_start = false;
                 let report =
                     InstanceReport::waiting_for(Dependency::Predecessor, address, process.revision);
@@ -254,25 +299,26 @@ impl Runtime for Processes {
                 continue;
             };
 
-            let dir = root.join(workload.name.as_str());
-            let reservation = Reservation {
-                application_uid: workload.application.metadata.uid.clone(),
-                release: workload
-                    .template
-                    .release
-                    .as_ref()
-                    .map(|release| release.dir(&dir)),
-                uid: UID_BASE + u32::from(first_port),
-                grace: workload.template.grace_period(),
-                dir,
-            };
-            let obstacle = self.prepare(view, workload, &reservation);
+            let reservation = Reservation::of(view, workload, &root, first_port);
+            let mount = volume_mount(view, workload, &reservation);
+            let mut obstacle = self.prepare(view, workload, &reservation);
+            let proxy = database_proxy(view, workload, &reservation, obstacle.is_none());
+            let attachment =
+                Attachment::of(view, workload, mount.as_ref().map(|mount| &mount.spec))
+                    .unwrap_or_else(|missing| {
+                        obstacle = Some(missing);
+                        Attachment::default()
+                    });
 
             if workload.process_type == ProcessType::Command {
                 let preparation = match obstacle.clone() {
                     Some((Dependency::Sandbox, Some(refusal))) => Preparation::Refused(refusal),
                     Some((dependency, _)) => Preparation::Waiting(dependency),
-                    None => Preparation::Process(Box::new(command(view, workload, &reservation))),
+                    None => Preparation::Process(Box::new(attachment.apply(command(
+                        view,
+                        workload,
+                        &reservation,
+                    )))),
                 };
                 self.commands.insert(workload.process.clone(), preparation);
             }
@@ -294,17 +340,21 @@ impl Runtime for Processes {
                     };
                     self.waiting.insert(name.clone(), report);
 
-                    if matches!(
-                        dependency,
-                        Dependency::Predecessor | Dependency::Release | Dependency::Sandbox
-                    ) {
+                    if stops_instance(dependency) {
                         continue;
                     }
                 }
 
                 let workdir = reservation.workdir(&name);
                 desired.push(DesiredProcess {
-                    spec: sidecar(view, workload, &reservation, &name, workdir, address),
+                    spec: attachment.apply(sidecar(
+                        view,
+                        workload,
+                        &reservation,
+                        &name,
+                        workdir,
+                        address,
+                    )),
                     address,
                     can_start: obstacle.is_none(),
                     revision,
@@ -312,15 +362,20 @@ impl Runtime for Processes {
                 reservations.insert(name, reservation.clone());
             }
 
-            if let Some(proxy) = database_proxy(view, workload, &reservation, obstacle.is_none()) {
-                reservations.insert(proxy.spec.name.clone(), reservation.clone());
-                desired.push(proxy);
+            for helper in proxy.into_iter().chain(mount) {
+                // All workloads of an application share one mount.
+                if reservations
+                    .insert(helper.spec.name.clone(), reservation.for_helper())
+                    .is_none()
+                {
+                    desired.push(helper);
+                }
             }
             used.push(reservation);
         }
 
         let trash = view.options.trash();
-        self.retire(&mut desired, &trash);
+        self.retire(&mut desired, &reservations, &trash);
         self.reservations = reservations;
         self.instances.apply(desired).await;
 
@@ -335,6 +390,11 @@ impl Runtime for Processes {
     fn report(&self) -> BTreeMap<String, InstanceReport> {
         let mut running = self.instances.report();
         for (name, report) in &mut running {
+            if name.ends_with(MOUNT_PROCESS)
+                && let Some(reservation) = self.reservations.get(name)
+            {
+                stateful::refine_report(report, &reservation.state);
+            }
             if name.ends_with("-proxy")
                 && let Some(reservation) = self.reservations.get(name)
             {
@@ -373,6 +433,19 @@ impl Runtime for Processes {
             .map(|record| stop_recorded(record, GRACE));
         tokio::join!(self.instances.apply(Vec::new()), join_all(stops));
     }
+}
+
+/// Whether an instance that already runs must stop while this dependency is missing.
+fn stops_instance(dependency: Dependency) -> bool {
+    matches!(
+        dependency,
+        Dependency::Predecessor
+            | Dependency::Release
+            | Dependency::Sandbox
+            | Dependency::Lease
+            | Dependency::OtherRevision
+            | Dependency::Volume
+    )
 }
 
 /// The path of the process record of each running application instance in `dir`, by instance name.
@@ -493,7 +566,7 @@ fn sidecar(
         .as_ref()
         .map(|release| release.dir(dir).join(&template.command))
         .filter(|path| path.is_file());
-    let command = packaged.unwrap_or_else(|| resolve_command(&template.command, &options.program));
+    let command = packaged.unwrap_or_else(|| options.resolve_program(&template.command));
     let (args, env) = if workload.application.spec.sdk {
         sandboxed::sdk_instance(workload, &command, dir, address, uid)
     } else {
@@ -592,12 +665,23 @@ fn database_proxy(
     })
 }
 
-/// Resolves a bare command name next to the agent's executable, falling back to `PATH`.
-fn resolve_command(program: &str, own: &Path) -> PathBuf {
-    let beside = files::parent(own).join(program);
-    if !program.contains('/') && beside.is_file() {
-        beside
-    } else {
-        PathBuf::from(program)
-    }
+/// The process that mounts the workload's volume on this host, if there is one.
+fn volume_mount(
+    view: &HostView<'_>,
+    workload: &Workload,
+    reservation: &Reservation,
+) -> Option<DesiredProcess> {
+    let mut spec = stateful::mount_process(view, workload, reservation.uid)?;
+    spec.env.extend([budget(view, workload).variable()]);
+    spec.env.insert(
+        ENV_APPLICATION_UID.to_owned(),
+        reservation.application_uid.clone(),
+    );
+
+    Some(DesiredProcess {
+        spec,
+        address: view.host.socket(0),
+        can_start: true,
+        revision: 0,
+    })
 }

@@ -9,7 +9,7 @@ use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTem
 use dujiang_api::platform::{Application, DataCenterSpec};
 use dujiang_api::process::{ProcessType, WEB};
 use dujiang_api::report::Dependency;
-use dujiang_assignment::Work;
+use dujiang_assignment::{StorageAssignment, Work};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, ApplicationKeys, Bundle, Keyring};
 use dujiang_types::units_file::UnitsFile;
@@ -32,6 +32,8 @@ pub(crate) struct HostView<'a> {
     /// The host-local secret from which the credentials of the host's programs are derived.
     pub(crate) instance_key: Option<&'a Secret>,
     pub(crate) units: &'a UnitsFile,
+    /// The storage assignment whose files the host has written; `None` unless the host belongs to the object store.
+    pub(crate) storage: Option<&'a StorageAssignment>,
 }
 
 /// The keys and the certificate that a host holds for one application.
@@ -188,7 +190,7 @@ impl HostView<'_> {
                 .then_some(Dependency::ReleaseCommand);
             let web = Workload {
                 set,
-                numbers: application.web_numbers(set),
+                numbers: application.web_numbers(&self.options.host, set),
                 template: application
                     .status
                     .template(set.revision)
@@ -198,12 +200,15 @@ impl HostView<'_> {
                 ..base.clone()
             };
 
-            for group in application.workers(&self.options.dc, set) {
+            for group in application.workers(&self.options.host, set) {
                 workloads.push(Workload {
                     process_type: ProcessType::Worker,
                     process: group.name.to_owned(),
                     numbers: group.numbers,
-                    template: web.template.with_command(group.command),
+                    template: InstanceTemplate {
+                        singleton: web.template.is_singleton(group.name),
+                        ..web.template.with_command(group.command)
+                    },
                     ..web.clone()
                 });
             }

@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use crate::cache::ResourceCache;
 use crate::options::Options;
 use crate::supervised::{DesiredProcess, GRACE, ProcessSet};
+use crate::volume::MountStatus;
 
 const GATEWAY: &str = "dujiang-storage-gateway";
 
@@ -30,7 +31,7 @@ pub(crate) struct Storage {
     processes: ProcessSet,
     /// The object storage assignment whose configuration files have been written, and from which the storage processes
     /// are started. `None` if there is no such assignment.
-    prepared: Option<Arc<StorageAssignment>>,
+    pub(crate) prepared: Option<Arc<StorageAssignment>>,
     /// The reason why the files of the current storage assignment are not written yet.
     failure: Option<String>,
     /// The background task that stops the storage servers after a change of their key. Stopping takes seconds, for
@@ -42,7 +43,7 @@ impl Storage {
     /// Creates the host's storage manager from the last assignment saved on disk, so that buckets are served while the
     /// control plane is down.
     pub(crate) fn new(options: Options, client: reqwest::Client) -> Self {
-        let dir = options.dir().join("storage");
+        let dir = options.storage_dir();
         Self {
             prepared: files::read_json(&dir.join(StorageAssignment::FILE)).unwrap_or_default(),
             processes: ProcessSet::new(client),
@@ -216,6 +217,21 @@ impl Storage {
             .as_ref()
             .filter(|assignment| assignment.s3.is_none())
             .and_then(|assignment| seaweedfs::disk_failure(&self.dir.join(&assignment.uid)));
+
+        let buckets = self
+            .prepared
+            .iter()
+            .flat_map(|assignment| &assignment.buckets);
+        report.mountable = buckets
+            .filter(|(_, bucket)| {
+                bucket
+                    .volume_of
+                    .as_ref()
+                    .is_some_and(|owner| !owner.is_empty())
+            })
+            .map(|(uid, _)| uid.clone())
+            .chain(MountStatus::mounted_buckets(&self.options.data))
+            .collect();
         Some(report)
     }
 

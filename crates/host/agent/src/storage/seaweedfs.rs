@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
@@ -154,12 +154,7 @@ pub(super) fn servers(
     let dc = &options.dc;
 
     let server = |name: &str, program: &str, line: &str| {
-        let beside = files::parent(&options.program).join(program);
-        let program = if beside.is_file() {
-            beside
-        } else {
-            PathBuf::from(program)
-        };
+        let program = options.resolve_program(program);
         let args = line.split_whitespace().map(str::to_owned).collect();
         let spec = options.process(
             &format!("dujiang-storage-{name}"),
@@ -202,19 +197,38 @@ pub(super) fn servers(
         ports::S3
     );
 
+    let etcd = server(
+        "metadata",
+        "etcd",
+        &etcd_flags(options, dir, assignment, address),
+    );
+    let (filer, _) = weed("filer", ports::FILER, &filer);
+    let etcd_address = SocketAddr::new(address, ports::ETCD);
+
     vec![
-        (
-            server(
-                "metadata",
-                "etcd",
-                &etcd_flags(options, dir, assignment, address),
-            ),
-            ports::ETCD,
-        ),
+        (with_watchdog(options, etcd, None), ports::ETCD),
         weed("master", ports::MASTER, &master),
         weed("volume", ports::VOLUME, &volume),
-        weed("filer", ports::FILER, &filer),
+        (
+            with_watchdog(options, filer, Some(etcd_address)),
+            ports::FILER,
+        ),
     ]
+}
+
+/// Makes the kernel kill a server that stalls, or that waits for the server at `required`. Such a server could apply a
+/// write to a volume after another host has become the volume's writer.
+fn with_watchdog(options: &Options, server: Spec, required: Option<SocketAddr>) -> Spec {
+    let mut args = vec!["watchdog".to_owned()];
+    args.extend(required.map(|address| format!("--requires={address}")));
+    args.extend(["--".to_owned(), server.program.display().to_string()]);
+    args.extend(server.args);
+
+    Spec {
+        program: options.program.clone(),
+        args,
+        ..server
+    }
 }
 
 fn etcd_flags(

@@ -1,5 +1,7 @@
 //! `dujiang sidecar`: entry point of an application instance that is not built on the SDK.
 
+use std::fs::File;
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
@@ -7,6 +9,7 @@ use std::process::ExitStatus;
 
 use dujiang_api::instances::ENV_TEMPLATE;
 use dujiang_api::process::ProcessType;
+use dujiang_service::lease_file::{LeaseFile, open_lock};
 use dujiang_service::{files, layout, logging};
 use dujiang_sidecar::{Launch, Options, Sandbox};
 use dujiang_types::Failure;
@@ -36,12 +39,27 @@ pub struct Args {
     /// The program's user ID, if this command runs as root
     #[arg(long)]
     uid: Option<u32>,
+    /// Run the program only while this singleton lease is valid
+    #[arg(long, value_name = "FILE")]
+    lease: Option<PathBuf>,
+    /// Start the program only after every other sidecar with this lock file has exited
+    #[arg(long, value_name = "FILE")]
+    exclusive_lock: Option<PathBuf>,
+    /// Show this directory to the program at /volume
+    #[arg(long, value_name = "DIR", requires = "uid")]
+    volume: Option<PathBuf>,
+    /// The lock file that delays the unmounting of the volume while the program runs
+    #[arg(long, value_name = "FILE", requires = "volume")]
+    volume_lock: Option<PathBuf>,
 }
 
 /// Runs the sidecar of an application instance. With `--workdir`, also starts the instance's program.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_limited_stderr();
     logging::abort_on_panic();
+
+    let _locks = acquire_locks(args)
+        .map_err(|error| Failure::because("cannot start the program", &error))?;
 
     let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());
     let options = Options {
@@ -54,6 +72,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             settings: files::parent(&args.bindings).to_owned(),
             sandbox: args.uid.map(|uid| Sandbox {
                 uid,
+                volume: args.volume.clone(),
                 data: layout::root(context.data()).to_owned(),
             }),
         }),
@@ -62,6 +81,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
 
     context.block_on(serve(options, drop))
+}
+
+/// Waits until the program may start, and returns the locked files, which must stay open while the program runs.
+fn acquire_locks(args: &Args) -> io::Result<Vec<File>> {
+    let mut locks = Vec::new();
+    if let Some(path) = &args.exclusive_lock {
+        let file = open_lock(path)?;
+        file.lock()?;
+        locks.push(file);
+    }
+    if let Some(path) = &args.volume_lock {
+        let file = open_lock(path)?;
+        file.lock_shared()?;
+        locks.push(file);
+    }
+
+    if let Some(path) = &args.lease {
+        LeaseFile::open(path)?.hold()?;
+    }
+    Ok(locks)
 }
 
 /// Runs a sidecar until a shutdown signal. If the sidecar starts the application's program, `on_start` gets the port on
@@ -79,7 +118,7 @@ pub(super) async fn serve(options: Options, on_start: impl FnOnce(u16)) -> Resul
 
 /// Returns a silent `Failure` that makes the CLI exit with a program's exit code. If a signal killed the program, the
 /// code is 128 plus the signal's number, as in a shell.
-pub(super) fn exit_like(status: ExitStatus) -> Failure {
+pub fn exit_like(status: ExitStatus) -> Failure {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     Failure::silent(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }

@@ -103,7 +103,7 @@ pub(crate) async fn relay_outbox(
     while !*stopping.borrow() {
         let units: Vec<UnitId> = routes.borrow_and_update().keys().cloned().collect();
         for unit in &units {
-            if let Some(primary) = shared.local_primary(unit)
+            if let Some(primary) = shared.relayed_primary(unit)
                 && !running.contains(&primary)
             {
                 running.push(primary.clone());
@@ -132,9 +132,10 @@ struct Shared<'a> {
 }
 
 impl Shared<'_> {
-    fn local_primary(&self, unit: &UnitId) -> Option<Primary> {
+    fn relayed_primary(&self, unit: &UnitId) -> Option<Primary> {
         let routes = self.context.routes.borrow();
-        Primary::of(&routes, unit).filter(|primary| primary.is_local)
+        Primary::of(&routes, unit)
+            .filter(|primary| primary.is_local || self.context.relays_remote_outbox)
     }
 
     async fn forward_commits(&self) -> Infallible {
@@ -156,7 +157,7 @@ impl Shared<'_> {
         Box::pin(async move {
             let mut routes = self.context.routes.subscribe();
             let moved = async {
-                while self.local_primary(&primary.unit).as_ref() == Some(&primary)
+                while self.relayed_primary(&primary.unit).as_ref() == Some(&primary)
                     && routes.changed().await.is_ok()
                 {}
             };

@@ -33,6 +33,8 @@ const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
 const NEED_INCUS: &[&str] = &["_disk_backup_", "_machine_unknown", "_pool_member_down"];
 /// Series that exist only with an object store and a durable cache. The Django scenario checks these series.
 pub(super) const NEED_STORAGE: &[&str] = &["_object_store_", "_durable_cache_"];
+/// Series that exist only with a singleton and a volume. The Gitea scenario checks these series.
+pub(super) const NEED_VOLUME: &[&str] = &["_singleton_", "_replicated_volume_"];
 /// Series that exist only during a major upgrade, whose scenario checks them.
 pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 
@@ -40,6 +42,9 @@ pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 const NEED_FAULT: &[&str] = &["_unit_fault"];
 /// Series that exist only for a tenant's unit in the zone dev-test.
 const NEED_DEV_TEST: &[&str] = &["_unit_dev_test"];
+
+/// Series that exist only for an application with its own TLS certificate.
+const NEED_CERTIFICATE: &[&str] = &["_tls_certificate_"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
@@ -160,6 +165,8 @@ async fn rules_match_real_metrics_and_fire() {
 
     let elsewhere = [
         NEED_INCUS,
+        NEED_VOLUME,
+        NEED_CERTIFICATE,
         NEED_STORAGE,
         NEED_UPGRADE,
         NEED_FAULT,

@@ -9,7 +9,7 @@ use dujiang_drill::Scenario;
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, Networks, exclusive_lock};
 use serde_json::json;
 
-use super::alerts::{NEED_STORAGE, assert_fixtures_match};
+use super::alerts::{NEED_STORAGE, NEED_VOLUME, assert_fixtures_match};
 use super::support::{cluster, dc, drill};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -165,6 +165,31 @@ async fn django_keeps_its_bucket_and_queue_through_a_rotation() {
     let cluster = empty_platform().await;
     run(python(&cluster, "existing.py").args(["django", "--phases", "deploy", "rotation"]));
     assert_fixtures_match(&cluster, NEED_STORAGE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and SeaweedFS"]
+async fn gitea_keeps_every_acknowledged_push() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "stateful.py").args(["gitea", "deploy", "cut_off", "stall", "loss"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and SeaweedFS"]
+async fn gitea_is_redeployed_moved_and_restored() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "stateful.py")
+        .args(["gitea", "deploy", "redeploy", "move", "freeze", "restore"]));
+    assert_fixtures_match(&cluster, NEED_VOLUME).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and PyPI"]
+async fn synapse_never_runs_twice() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "stateful.py").arg("synapse").args([
+        "deploy", "redeploy", "move", "freeze", "cut_off", "stall", "loss",
+    ]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,13 +11,13 @@ use dujiang_workflow::Progress;
 use super::attempt::{Attempt, Job, decode};
 use super::state::BATCH;
 use crate::conditions;
-use crate::workflows::steps::{CALL_INTERVAL, is_platform_upgrading};
+use crate::workflows::steps::CALL_INTERVAL;
 
 impl Attempt<'_> {
     /// Checks the tables and indexes of all restored copies with `pg_amcheck`. If a copy is corrupt, first commits the
     /// unit's condition `DataIntact`, and then fails.
     pub(crate) async fn check_integrity(&mut self) -> ApiResult<Progress> {
-        if is_platform_upgrading(&self.ctx.cluster) {
+        if self.ctx.cluster.is_platform_upgrading() {
             let reason = "tables and indexes were not checked, because the platform's upgrade is not finalized";
             self.log("warning", reason.to_owned());
             return Ok(Progress::Done);

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::command::RestartApplication;
+use dujiang_api::command::{BackupVolume, RestartApplication};
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
@@ -114,6 +114,15 @@ enum Command {
         #[command(flatten)]
         options: StartOptions,
     },
+    /// Back up the application's volume now, in addition to its scheduled backups
+    #[command(after_help = "Example:\n  dujiang app backup forge")]
+    Backup {
+        /// The application
+        #[arg(value_name = "APPLICATION")]
+        name: AppId,
+        #[command(flatten)]
+        options: StartOptions,
+    },
     /// Change the number of instances
     #[command(after_help = "Example:\n  dujiang app scale hello --instances 2")]
     Scale {
@@ -157,6 +166,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Exec(args) => context.block_on(exec::exec(&context.client()?, args)),
         Command::Attach(args) => context.block_on(exec::attach(&context.client()?, args)),
+        Command::Backup { name, options } => {
+            let backup = BackupVolume {
+                application: name.clone(),
+            };
+            operations::start(&OperationSpec::new(&backup), options, context)
+        }
         Command::Restart { name, options } => {
             let restart = RestartApplication {
                 application: name.clone(),

@@ -14,6 +14,8 @@ use crate::scopes;
 /// The application serves while its backups are restored. It is then closed until the restored data is reconciled, has
 /// passed its check, and is cloned by a standby. A failure before that check changes nothing. Each replaced database is
 /// kept as the copy `replaced-EPOCH`.
+///
+/// A volume returns to its last backup before the given time. Its replaced files are kept as a new backup.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00
@@ -38,6 +40,9 @@ pub(super) struct RestoreArgs {
     /// Do not apply the schema migrations that were made after the time of --to
     #[arg(long)]
     keep_schema: bool,
+    /// Leave the volume as it is, and restore only the databases
+    #[arg(long)]
+    keep_volume: bool,
     /// Confirm that a host is powered off, and cannot deliver a discarded message; `former-hosts` stands for all
     /// removed hosts, and for all hosts from before a restore of the platform
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
@@ -62,6 +67,7 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         source,
         without_replaced: args.without_replaced,
         keep_schema: args.keep_schema,
+        keep_volume: args.keep_volume,
         fenced: args.fenced.clone(),
     };
     operations::start_with(

@@ -1,0 +1,93 @@
+//! Runs the task of a volume's backup or restore on a host of the object store.
+
+use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
+use dujiang_api::bucket::FileBackup;
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::operation::Operation;
+use dujiang_api::replicated_volume::ReplicatedVolume;
+use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::Lock;
+use dujiang_hosts::{tasks, work_report};
+use dujiang_types::AppId;
+use dujiang_types::versioned_secret::VersionedSecret;
+
+/// The timeout of a step that copies a whole volume, in seconds.
+pub(super) const COPY_TIMEOUT_S: u64 = 12 * 3_600;
+
+/// The state of a volume's task.
+pub(super) enum Outcome {
+    Running,
+    /// The task has succeeded, with the backup that it has taken.
+    Done(Option<FileBackup>),
+}
+
+/// The lock that keeps a backup from expiring what a restore reads.
+pub(super) fn lock(application: &AppId) -> Lock {
+    Lock::exclusive("volume", application.as_str())
+}
+
+pub(super) fn repository(cluster: &Cluster) -> ApiResult<BackupRepositorySpec> {
+    let cache = cluster.unguarded_snapshot();
+    let repository = cache.get::<BackupRepositorySpec>(DEFAULT_REPOSITORY);
+
+    repository.map(|repository| repository.spec.clone()).ok_or_else(|| rejected("volumes are backed up to the BackupRepository `default`; ask an administrator to apply one"))
+}
+
+/// Starts or polls the task that applies `action` to the bucket `bucket_uid` of `volume`. The task never changes its
+/// host, because the first host might still be writing.
+pub(super) async fn poll(
+    cluster: &Cluster,
+    operation: &Operation,
+    volume: &ReplicatedVolume,
+    bucket_uid: &str,
+    action: VolumeAction,
+) -> ApiResult<Outcome> {
+    let step = operation.status.step.as_ref().map_or("", |step| &step.name);
+    let part = format!("{step}-{bucket_uid}");
+    let store = cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
+    let working = store.spec.hosts.into_iter().find(|host| {
+        let report = work_report(cluster, host).and_then(|report| report.storage.clone());
+        report.is_some_and(|report| {
+            report.failure.is_none() && report.buckets.contains_key(bucket_uid)
+        })
+    });
+    let Some(host) = tasks::host_of_part(cluster, operation, &part)
+        .await?
+        .or(working)
+    else {
+        return Ok(Outcome::Running);
+    };
+
+    let work = Work::Volume(Box::new(VolumeTask {
+        volume_uid: volume.metadata.uid.clone(),
+        bucket_uid: bucket_uid.to_owned(),
+        repository: repository(cluster)?,
+        passwords: VersionedSecret::default(),
+        action,
+    }));
+    match tasks::poll_part(cluster, operation, &part, step, &host, work).await? {
+        TaskState::Succeeded(result) => serde_json::from_value(result)
+            .map(Outcome::Done)
+            .map_err(ApiError::internal),
+        TaskState::Failed(cause) => Err(rejected(cause)),
+        TaskState::Blocked(_) if tasks::is_lost(cluster, &host) => Err(rejected(
+            "the host that copies the volume is unreachable; start the operation again",
+        )),
+        TaskState::Blocked(_) | TaskState::Running(_) => Ok(Outcome::Running),
+    }
+}
+
+/// Describes a backup for an operation's log and for its approver.
+pub(super) fn describe(backup: &FileBackup) -> String {
+    let FileBackup { id, time, .. } = backup;
+    if backup.consistent {
+        format!("backup {id} of {time}")
+    } else {
+        format!(
+            "backup {id} of {time}, whose files were changing and may not agree with each other"
+        )
+    }
+}

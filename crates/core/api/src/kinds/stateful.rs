@@ -1,0 +1,108 @@
+//! Validation of an application's singletons and volume.
+
+use dujiang_types::FieldErrors;
+
+use crate::platform::{Application, ApplicationSpec, KeySource};
+
+/// The smallest quota of a volume, in MiB.
+const VOLUME_MIB_MIN: u64 = 16;
+/// The largest quota of a volume, in MiB. The quota also bounds the number of files, and the metadata of all files
+/// must fit into the object store's etcd.
+const VOLUME_MIB_MAX: u64 = 64 << 10;
+
+pub(super) fn validate(
+    spec: &ApplicationSpec,
+    old: Option<&Application>,
+    errors: &mut FieldErrors,
+) {
+    let template = spec.template();
+    if !template.needs_lease() && spec.volume.is_none() {
+        return;
+    }
+
+    errors.require(
+        !spec.sdk && spec.image.is_none(),
+        "spec",
+        "singletons and volumes need a process behind a sidecar; remove `image` and `sdk`",
+    );
+    errors.require(
+        !spec.singleton
+            || !spec.command.is_empty() && spec.instances == 1 && spec.autoscale.is_none(),
+        "spec.singleton",
+        "needs a web process with `instances: 1` and without `autoscale`",
+    );
+
+    // Both of these features send requests to the host of the database's primary, which may have no instance.
+    if !template.runs_on_every_host() {
+        errors.require(
+            spec.routes.iter().all(|route| route.key == KeySource::None),
+            "spec.routes",
+            "a route cannot have a `key` if the application is a singleton or has a volume",
+        );
+        errors.require(
+            spec.cache.is_none_or(|cache| cache.durable),
+            "spec.cache",
+            "a singleton or an application with a volume needs `durable: true`",
+        );
+    }
+
+    let Some(volume) = spec.volume else { return };
+    errors.range(
+        "spec.volume.quota_mib",
+        volume.quota_mib,
+        VOLUME_MIB_MIN..=VOLUME_MIB_MAX,
+    );
+    errors.require(
+        volume.shared || spec.total_instance_count(2) == spec.total_instance_count(1),
+        "spec.volume",
+        "only one host can write it, so set `singleton: true` on the web process and on each worker; \
+         if every file is written only once, set `shared: true` instead",
+    );
+    errors.require(
+        old.and_then(Application::declared_volume).is_none_or(|old| old.shared == volume.shared),
+        "spec.volume.shared",
+        "cannot change while the volume is mounted; first deploy without `volume`, which keeps the files",
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn refuses_what_could_run_or_write_twice() {
+        let volume = json!({"quota_mib": 64});
+        let worker = |singleton: bool| json!({"beat": {"command": ["x"], "singleton": singleton}});
+
+        for (fields, is_valid) in [
+            (
+                json!({"singleton": true, "volume": volume, "processes": worker(true)}),
+                true,
+            ),
+            (
+                json!({"singleton": true, "volume": volume, "processes": worker(false)}),
+                false,
+            ),
+            (json!({"volume": volume}), false),
+            (json!({"volume": {"quota_mib": 64, "shared": true}}), true),
+            (json!({"singleton": true, "instances": 2}), false),
+            (json!({"processes": worker(true), "instances": 2}), true),
+            (json!({"processes": worker(true), "image": "x"}), false),
+            (
+                json!({"singleton": true, "cache": {"memory_mib": 8}}),
+                false,
+            ),
+        ] {
+            let mut spec = json!({"command": "x", "instances": 1, "routes": []});
+            spec.as_object_mut()
+                .unwrap()
+                .extend(fields.as_object().unwrap().clone());
+
+            let mut errors = FieldErrors::default();
+            validate(&serde_json::from_value(spec).unwrap(), None, &mut errors);
+            assert_eq!(errors.0.is_empty(), is_valid, "{fields}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The task with which a host of the object store backs up or restores a volume.
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::bucket::FileBackup;
+use dujiang_types::versioned_secret::VersionedSecret;
+use serde::{Deserialize, Serialize};
+
+/// A request to copy a volume's files to or from its restic repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeTask {
+    /// The UID of the `ReplicatedVolume`, which names its restic repositories.
+    pub volume_uid: String,
+    /// The UID of the bucket whose files the task reads or writes.
+    pub bucket_uid: String,
+    /// The backup repository that contains the restic repositories.
+    pub repository: BackupRepositorySpec,
+    /// The passwords of the restic repositories, one for each version of the platform secret. They are empty in the
+    /// stored task, and are added to the host's assignment.
+    pub passwords: VersionedSecret,
+    /// What the task does.
+    pub action: VolumeAction,
+}
+
+/// What a [`VolumeTask`] does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeAction {
+    /// Takes and verifies a backup. The result is a `FileBackup`, or null if the object store has lost the volume.
+    BackUp,
+    /// Writes the files of this backup into an empty bucket.
+    Restore(FileBackup),
+    /// Removes these backups from the repository.
+    Forget(Vec<FileBackup>),
+}

@@ -1,0 +1,193 @@
+//! Connects a workload to its application's singleton lease and volume.
+
+use std::path::{Path, PathBuf};
+
+use dujiang_api::bucket::BucketPhase;
+use dujiang_api::replicated_volume::MOUNT_PROCESS;
+use dujiang_api::report::{Dependency, InstanceReport};
+use dujiang_kubernetes::Workload;
+use dujiang_service::lease_file::LeaseFile;
+use dujiang_service::process::{Priority, Record, Spec};
+use dujiang_service::sandbox::Support;
+use dujiang_service::{files, proc};
+use serde_json::json;
+
+use super::HostView;
+use crate::state_dir::StateDir;
+use crate::volume::{MountSettings, MountSource, MountStatus};
+
+pub(super) fn state_dir(view: &HostView<'_>, workload: &Workload) -> StateDir {
+    StateDir::of(&view.options.data, &workload.application.metadata.uid)
+}
+
+fn has_lease(view: &HostView<'_>, workload: &Workload) -> bool {
+    let file = LeaseFile::open(&state_dir(view, workload).lease());
+    let lease = file.ok().and_then(|file| file.read());
+    let status = workload.application.status.singleton.as_ref();
+
+    lease
+        .zip(status)
+        .is_some_and(|(lease, status)| lease.is_valid() && lease.epoch == status.epoch)
+}
+
+/// The process that mounts the workload's volume for programs with the user ID `uid`. `None` if the workload has no
+/// volume, or if this host must not mount the volume now.
+pub(super) fn mount_process(view: &HostView<'_>, workload: &Workload, uid: u32) -> Option<Spec> {
+    let options = view.options;
+    let application = &workload.application;
+    let volume = workload
+        .template
+        .volume
+        .and(application.declared_volume())?;
+    let may_mount = application.status.mounts_on(&options.host, volume)
+        && (volume.shared || has_lease(view, workload));
+    if !may_mount || Support::of_host().missing.is_some() {
+        return None;
+    }
+
+    let store = view.storage?;
+    let (bucket_uid, _) = store.buckets.iter().find(|(_, bucket)| {
+        bucket.phase == BucketPhase::Active
+            && bucket.volume_of.as_ref() == Some(&application.metadata.uid)
+    })?;
+    let settings = MountSettings {
+        source: MountSource::of(options, store, bucket_uid)?,
+        dir: state_dir(view, workload),
+        storage_dir: options.storage_dir(),
+        uid,
+        is_shared: volume.shared,
+        key_versions: store.key.numbers(),
+    };
+
+    let args = vec![
+        "--mount".to_owned(),
+        "--propagation=slave".to_owned(),
+        options.program.display().to_string(),
+        "mount-volume".to_owned(),
+        format!("--settings={}", json!(settings)),
+    ];
+    let name = format!("{}-{MOUNT_PROCESS}", workload.name);
+    let spec = options.process(
+        &name,
+        "/usr/bin/unshare".into(),
+        args,
+        String::new(),
+        Priority::Serving,
+    );
+    Some(Spec {
+        ready: None,
+        ..spec
+    })
+}
+
+/// The ID of the process that was started from `mount`, once that process has mounted the volume. The answer comes
+/// from files, so that a restarted agent keeps the programs running.
+fn mounted_by(mount: &Spec, dir: &StateDir) -> Option<i32> {
+    let record: Record = files::read_json(&mount.record).ok()??;
+    let stat = proc::stat(record.pid).ok()?;
+
+    let is_current = stat.is_alive()
+        && stat.start_ticks == record.start_ticks
+        && record.fingerprint == mount.fingerprint();
+    (is_current && MountStatus::read(dir)?.pid? == record.pid.cast_unsigned()).then_some(record.pid)
+}
+
+/// Makes the report of a mount process ready only if the volume can be written.
+pub(super) fn refine_report(report: &mut InstanceReport, dir: &StateDir) {
+    let status =
+        MountStatus::read(dir).filter(|status| status.pid.is_none() || status.pid == report.pid);
+    match status {
+        Some(MountStatus {
+            pid: Some(_),
+            failure: None,
+            ..
+        }) => return,
+        Some(MountStatus {
+            failure: Some(failure),
+            ..
+        }) => {
+            report.note.clone_from(&failure);
+            report.failure = Some(failure);
+        }
+        _ => "mounting the volume".clone_into(&mut report.note),
+    }
+    report.ready = false;
+}
+
+/// What a sidecar needs to run under the singleton lease and with the volume.
+#[derive(Debug, Default)]
+pub(super) struct Attachment {
+    flags: Vec<String>,
+    /// The ID of the mount process, whose mount namespace the sidecar enters.
+    mount_pid: Option<i32>,
+}
+
+impl Attachment {
+    /// Returns the attachment of a workload whose volume the process `mount` mounts. The error is the dependency
+    /// without which the workload must not run, with a message if that dependency has failed.
+    pub(super) fn of(
+        view: &HostView<'_>,
+        workload: &Workload,
+        mount: Option<&Spec>,
+    ) -> Result<Self, (Dependency, Option<String>)> {
+        let dir = state_dir(view, workload);
+        let mut attachment = Self::default();
+
+        if workload.template.singleton {
+            if workload
+                .application
+                .displaced_set(&view.options.dc, &workload.process)
+                == Some(workload.set)
+            {
+                return Err((Dependency::OtherRevision, None));
+            }
+            if !has_lease(view, workload) {
+                return Err((Dependency::Lease, None));
+            }
+
+            attachment.add_flag("lease", &dir.lease());
+            attachment.add_flag("exclusive-lock", &dir.process_lock(&workload.process));
+        }
+
+        if workload.template.volume.is_some() {
+            if let Some(missing) = &Support::of_host().missing {
+                return Err((
+                    Dependency::Sandbox,
+                    Some(format!(
+                        "needs an isolating host for its volume ({missing})"
+                    )),
+                ));
+            }
+
+            let pid = mount.and_then(|mount| mounted_by(mount, &dir));
+            attachment.mount_pid = Some(pid.ok_or((Dependency::Volume, None))?);
+            attachment.add_flag("volume", &dir.files());
+            attachment.add_flag("volume-lock", &dir.users_lock());
+        }
+
+        Ok(attachment)
+    }
+
+    fn add_flag(&mut self, name: &str, path: &Path) {
+        self.flags.push(format!("--{name}={}", path.display()));
+    }
+
+    /// Adds the attachment to a sidecar's process. A new mount process changes the result, and thus restarts the
+    /// sidecar, whose mount has died with the old process.
+    pub(super) fn apply(&self, mut sidecar: Spec) -> Spec {
+        sidecar.args.extend_from_slice(&self.flags);
+
+        if let Some(pid) = self.mount_pid {
+            let program =
+                std::mem::replace(&mut sidecar.program, PathBuf::from("/usr/bin/nsenter"));
+            sidecar.args.splice(
+                0..0,
+                [
+                    format!("--mount=/proc/{pid}/ns/mnt"),
+                    program.display().to_string(),
+                ],
+            );
+        }
+        sidecar
+    }
+}

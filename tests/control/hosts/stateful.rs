@@ -1,0 +1,155 @@
+//! Singletons and volumes, with fake hosts.
+
+use async_trait::async_trait;
+use dujiang_api::bucket::BucketPhase;
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_harness::fake_hosts::{self, FakeHosts};
+use dujiang_harness::server::TestServer;
+use dujiang_harness::tenants::{id, make_cloud};
+use dujiang_types::HostId;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::apiserver::deletion::{WEB, billed, delete, delete_web, set_retention, web};
+use crate::workflows::faults::{Case, cases, stored};
+
+const APPLICATION: &str = "emei/web/dev/web";
+
+cases! { setup:
+    #[ignore = "extended: a fault at every step"]
+    backup_volume => "backup-volume",
+}
+
+struct Platform {
+    hosts: FakeHosts,
+    server: TestServer,
+    /// The volume's backups before the operation under test.
+    earlier_backups: Option<Value>,
+    _repository: TempDir,
+}
+
+fn holder(cache: &ResourceCache) -> Option<HostId> {
+    cache
+        .get::<ApplicationSpec>(&id(APPLICATION))?
+        .status
+        .singleton_host()
+        .cloned()
+}
+
+async fn setup(_: &str) -> Platform {
+    let server = TestServer::paused().await;
+    let repository = tempfile::tempdir().unwrap();
+    make_cloud(&server).await;
+    fake_hosts::add_repository(&server, repository.path()).await;
+    let hosts = fake_hosts::start(&server).await;
+
+    let mut application = web("web.localhost");
+    application["spec"]["database"] = json!(false);
+    application["spec"]["singleton"] = json!(true);
+    application["spec"]["volume"] = json!({"quota_mib": 64});
+    server
+        .put(
+            "/v1/objectstores/default",
+            &json!({"spec": {"hosts": ["a", "b", "c"]}}),
+        )
+        .await;
+    server.put(WEB, &application).await;
+
+    let is_running = |cache: &ResourceCache| {
+        holder(cache).is_some()
+            && cache
+                .list::<ReplicatedVolumeSpec>()
+                .any(|volume| volume.status.phase == BucketPhase::Active)
+    };
+    hosts.until(&server, "running", &is_running).await;
+    Platform {
+        hosts,
+        server,
+        earlier_backups: None,
+        _repository: repository,
+    }
+}
+
+impl Platform {
+    async fn backups(&self) -> Option<Value> {
+        let key = format!("replicatedvolumes/{}", id(APPLICATION));
+        stored(&self.server, &key, "/status/backups").await
+    }
+}
+
+#[async_trait(?Send)]
+impl Case for Platform {
+    fn server(&self) -> &TestServer {
+        &self.server
+    }
+
+    async fn prepare(&mut self) -> Value {
+        self.earlier_backups = self.backups().await;
+        json!({"application": id(APPLICATION)})
+    }
+
+    async fn tick(&mut self) {
+        self.hosts.tick(&self.server).await;
+    }
+
+    async fn effect(&self) -> Option<Value> {
+        self.backups().await
+    }
+
+    async fn verify(&mut self, operation: &Operation) {
+        let count =
+            |backups: Option<Value>| backups.map_or(0, |list| list.as_array().unwrap().len());
+        let added = count(self.backups().await) - count(self.earlier_backups.take());
+        assert!(added <= 1, "{operation:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn next_writer_waits_for_the_lease_and_for_late_writes() {
+    let platform = Box::pin(setup("")).await;
+    let Platform { hosts, server, .. } = &platform;
+    hosts.tick(server).await;
+
+    let first = holder(&server.app().unguarded_snapshot()).unwrap();
+    let lost_ms = server.app().now_ms();
+    hosts.world.state().down.insert(first.clone());
+
+    hosts
+        .until(server, "failed over", &|cache| {
+            holder(cache).is_some_and(|host| host != first)
+        })
+        .await;
+    assert!(server.app().now_ms() - lost_ms > 45_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn volume_is_billed_and_purged_with_its_application() {
+    let platform = Box::pin(setup("")).await;
+    let Platform { hosts, server, .. } = &platform;
+    assert_eq!(billed(server).await, 2);
+    assert_eq!(
+        delete(server, "/v1/replicatedvolumes/web?scope=emei/web/dev")
+            .await
+            .0,
+        409
+    );
+
+    set_retention(server, 1).await;
+    delete_web(server).await;
+    hosts
+        .until(server, "stopped", &|cache| holder(cache).is_none())
+        .await;
+    assert_eq!(billed(server).await, 0);
+
+    set_retention(server, 0).await;
+    hosts
+        .until(server, "purged", &|cache| {
+            cache.applications.is_empty() && cache.list::<ReplicatedVolumeSpec>().next().is_none()
+        })
+        .await;
+}
