@@ -28,6 +28,9 @@ PASSWD = $PGPASSWORD
 [git]
 HOME_PATH = /tmp/git
 
+[git.config]
+core.fsync = all
+
 [indexer]
 ISSUE_INDEXER_TYPE = db
 

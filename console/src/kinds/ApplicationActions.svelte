@@ -35,7 +35,7 @@
 
 {#if application && !application.spec.suspended}
   <WorkflowButton type="restart" params={{ application: name }} subject={application.metadata.name} permission="applications.restart" blocked={isRollingOut && t().rollout.states.progressing} />
-  <EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />
+  {#if !application.spec.singleton}<EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />{/if}
   {#if application.spec.release}<RollBackButton {application} />{/if}
   {#if !application.spec.sdk}
     <ActionButton label={t().workflows.exec} permission="applications.exec">

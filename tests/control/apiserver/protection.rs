@@ -97,7 +97,7 @@ fn harmless_changes(kind: &DynKind) -> BTreeSet<String> {
         for value in ["first value", "second value"] {
             assert_eq!(
                 shown.contains(value),
-                field != "spec.secrets",
+                !["spec.secrets", "spec.private_key"].contains(&field.as_str()),
                 "{path:?}: {shown}"
             );
         }

@@ -399,7 +399,7 @@ impl TestServer {
             ["", "v1", "agents", dc, _, ..] => {
                 self.request_as(&format!("dc/{dc}/agent"), method, path)
             }
-            ["", "v1", "gateways", dc, "report"] => {
+            ["", "v1", "gateways", dc, "report" | "certificates"] => {
                 self.request_as(&format!("dc/{dc}/gateway"), method, path)
             }
             ["", "v1", "identities" | "keyring"] => self.request_as("dc/a/agent", method, path),

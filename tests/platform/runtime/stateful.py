@@ -10,6 +10,7 @@ import functools
 import itertools
 import json
 import os
+import re
 import shutil
 import sys
 import threading
@@ -277,7 +278,7 @@ def restore_to(program, moment, status=0):
 
 
 def restore(program):
-    """A damaged backup changes nothing. An intact backup has the earlier pushes, and not the later push."""
+    """A damaged backup changes nothing. An intact backup has the earlier pushes, and not the later push. A second restore undoes the first."""
     dujiang("db", "backup", program.name)
     program.acknowledged.append(program.write(DATA_CENTERS[0]))
     member().run("app", "backup", program.name)
@@ -287,12 +288,15 @@ def restore(program):
     pack = max(DATA.glob("*/_volumes/*/*/data/*/*"), key=lambda path: path.stat().st_size)
     intact = pack.read_bytes()
     pack.write_bytes(bytes(len(intact)))
-    assert "restic restore failed" in restore_to(program, moment, EXIT_FAILED)
+    assert "restic dump failed" in restore_to(program, moment, EXIT_FAILED)
     assert later in program.verify()
 
     pack.write_bytes(intact)
-    assert "the replaced files are in backup" in restore_to(program, moment)
+    undo_moment = re.search(r"to undo this restore, restore to (\S+)", restore_to(program, moment))[1]
     assert later not in wait_for("the restored repository", program.verify)
+
+    restore_to(program, undo_moment)
+    assert later in wait_for("the replaced repository", program.verify)
     wait_for("the other copies to be erased", lambda: "inactive_copies" not in cluster.get("replicatedvolume", program.name)["status"])
     with program.in_use():
         pass

@@ -98,9 +98,7 @@ impl Command<'_> {
         hosts
             .filter(|host| cluster.is_reporting(host))
             .filter(|host| {
-                self.template
-                    .volume
-                    .is_none_or(|volume| self.application.status.mounts_on(host, volume))
+                self.template.volume.is_none() || self.application.status.mounts_on(host)
             })
             .min_by_key(|host| Some(*host) != home)
             .cloned()

@@ -332,9 +332,7 @@ impl Rollout<'_> {
         let template = status.template(set.revision)?;
         let is_suitable = |host: &HostState| {
             (!template.needs_lease() || status.singleton_host() == Some(&host.name))
-                && template
-                    .volume
-                    .is_none_or(|volume| status.mounts_on(&host.name, volume))
+                && (template.volume.is_none() || status.mounts_on(&host.name))
         };
         if self.all_hosts.values().flatten().any(is_suitable) {
             return None;
@@ -400,7 +398,7 @@ impl Rollout<'_> {
         });
         let late = || {
             format!(
-                "is not ready: {}",
+                "is not ready within start_timeout_s: {}",
                 report.map_or("it has not started", |report| &report.note)
             )
         };
@@ -590,7 +588,7 @@ mod tests {
         let mut platform = Platform::new();
         for (command, cause) in [
             ("crash", "exited at 1970-01-01T00:00:01Z"),
-            ("hang", "is not ready: probe failed"),
+            ("hang", "is not ready within start_timeout_s: probe failed"),
         ] {
             platform.deploy(command);
             let (serving, condition) = platform.run();

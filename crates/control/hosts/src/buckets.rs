@@ -108,7 +108,7 @@ impl Conditions for ReplicatedVolumeSpec {
         [ready, replicated]: &mut [(ConditionStatus, String); 2],
     ) {
         if replicated.0 == ConditionStatus::True {
-            "closed or synced files are in two data centers; a crash loses other writes, and the loss of a region can lose any file".clone_into(&mut replicated.1);
+            "synced writes are in two data centers; a crash can lose other recent writes, and the loss of a region can lose the volume".clone_into(&mut replicated.1);
         }
         if ready.0 != ConditionStatus::True {
             return;
@@ -124,23 +124,13 @@ impl Conditions for ReplicatedVolumeSpec {
 /// The reason why a volume cannot be written on a reporting host that should mount the volume.
 fn mount_fault(cluster: &Cluster, volume: &Object<ReplicatedVolumeSpec>) -> Option<String> {
     let cache = cluster.unguarded_snapshot();
-    let mut hosts = Vec::new();
-    if let Some(Application { status, .. }) = cache.get::<ApplicationSpec>(volume.id()) {
-        hosts.extend(
-            status
-                .placement
-                .keys()
-                .filter(|host| status.mounts_on(host, volume.spec) && cluster.is_reporting(host)),
-        );
-    }
-    if hosts.is_empty() {
-        return Some("no reporting host mounts the volume".to_owned());
-    }
+    let application = cache.get::<ApplicationSpec>(volume.id());
+    let holder = application.and_then(|application| application.status.singleton_host());
 
-    let name = format!("{}-{MOUNT_PROCESS}", volume.id());
-    hosts
-        .into_iter()
-        .find_map(|host| instance_fault(cluster, host, &name))
+    match holder.filter(|host| cluster.is_reporting(host)) {
+        Some(host) => instance_fault(cluster, host, &format!("{}-{MOUNT_PROCESS}", volume.id())),
+        None => Some("no reporting host mounts the volume".to_owned()),
+    }
 }
 
 /// What the hosts of the object store currently report, from which the conditions of the store and of a bucket are

@@ -129,12 +129,6 @@ fn not_ready_limit(application: &Application) -> Duration {
     restart.max().unwrap_or_default() + RESTART_ALLOWANCE
 }
 
-fn has_exclusive_volume(application: &Application) -> bool {
-    application
-        .declared_volume()
-        .is_some_and(|volume| !volume.shared)
-}
-
 /// Observes the host that holds the lease, and ends the lease if it has expired.
 fn holder(
     cluster: &Cluster,
@@ -166,7 +160,7 @@ fn holder(
 }
 
 fn end_if_expired(cluster: &Cluster, application: &Application, id: LeaseId) -> bool {
-    let delay_ms = if has_exclusive_volume(application) {
+    let delay_ms = if application.declared_volume().is_some() {
         LATE_WRITE_MS_MAX
     } else {
         0

@@ -32,6 +32,9 @@ pub struct BucketStatus {
     /// The backups of a volume, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<FileBackup>,
+    /// Why the last backup or restore of a volume failed. The listed backups may be damaged until a new one succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_failure: Option<String>,
     /// When the last scheduled backup of a volume was started.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
@@ -39,6 +42,9 @@ pub struct BucketStatus {
     /// The UID of the restored copy that has replaced the original data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub active_copy: Option<String>,
+    /// The UID of the copy that the last restore has replaced, until that copy has a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_copy: Option<String>,
     /// The copies that a restore is filling (`pending`), has replaced (`active`) or has discarded (`erasing`), by UID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inactive_copies: BTreeMap<String, BucketPhase>,
@@ -49,16 +55,15 @@ pub struct BucketStatus {
 pub struct FileBackup {
     /// The ID of the restic snapshot.
     pub id: String,
-    /// When the backup had read the last file.
+    /// The moment whose files the backup has.
     #[schema(value_type = String, format = DateTime)]
     pub time: Timestamp,
-    /// The total size of the files in bytes.
+    /// The size of the volume in bytes.
     pub bytes: u64,
-    /// Whether two successive passes read the same files, so that the backup shows the volume at one moment.
-    pub consistent: bool,
-    /// Whether the backup has the files that a restore has replaced.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub replaced: bool,
+    /// When a restore replaced these files, if the backup was taken for that reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub replaced_at: Option<Timestamp>,
     /// The version of the platform secret from which the backup's password is derived.
     pub key_version: u32,
 }

@@ -100,12 +100,7 @@ impl InstanceTemplate {
     pub fn needs_lease(&self) -> bool {
         self.singleton
             || self.processes.values().any(|process| process.singleton)
-            || self.volume.is_some_and(|volume| !volume.shared)
-    }
-
-    /// Whether the command runs on every host of the application, and thus beside every replica of its database.
-    pub fn runs_on_every_host(&self) -> bool {
-        !self.singleton && self.volume.is_none()
+            || self.volume.is_some()
     }
 
     /// Returns a copy of this template that runs `command`, a program with its arguments, with the same code,
@@ -360,12 +355,12 @@ impl ApplicationStatus {
         self.singleton.as_ref()?.active_host()
     }
 
-    /// Whether `host` should mount `volume`, which the application declares.
-    pub fn mounts_on(&self, host: &HostId, volume: ReplicatedVolumeSpec) -> bool {
+    /// Whether `host` should mount the application's volume.
+    pub fn mounts_on(&self, host: &HostId) -> bool {
         self.placement
             .get(host)
             .is_some_and(|placement| placement.can_mount)
-            && (volume.shared || self.singleton_host() == Some(host))
+            && self.singleton_host() == Some(host)
     }
 
     /// Whether the process with this name, `web` or a worker, is a singleton in the revision of `set`.
@@ -381,7 +376,7 @@ impl ApplicationStatus {
             .template(set.revision)
             .and_then(|template| template.volume);
 
-        volume.is_none_or(|volume| self.mounts_on(host, volume))
+        (volume.is_none() || self.mounts_on(host))
             && (!self.is_singleton(set, process) || self.singleton_host() == Some(host))
     }
 

@@ -368,8 +368,10 @@ impl Application {
     /// The set whose web instances receive the requests in `dc` that are not meant for a canary.
     pub fn routed_set(&self, dc: &DcId) -> InstanceSet {
         let DataCenterInstances { serving, idle } = self.status.instances_in(dc);
-        idle.filter(|_| self.displaced_set(dc, WEB) == Some(serving))
-            .unwrap_or(serving)
+        match idle {
+            Some(idle) if self.displaced_set(dc, WEB) == Some(serving) => idle,
+            _ => serving,
+        }
     }
 
     /// Whether the application is neither suspended nor deleted.
@@ -386,13 +388,17 @@ impl Application {
             .or_else(|| revisions.find_map(|revision| revision.template.bucket))
     }
 
-    /// The volume that the application's spec declares. If the spec has none, the volume of a revision that still runs
-    /// or is a canary.
+    /// The largest volume that the spec, a running revision or a canary declares. A canary that raises the size may be
+    /// unable to start without the additional space.
     pub fn declared_volume(&self) -> Option<ReplicatedVolumeSpec> {
-        let mut revisions = self.status.revisions.iter();
-        self.spec
-            .volume
-            .or_else(|| revisions.find_map(|revision| revision.template.volume))
+        let revisions = self
+            .status
+            .revisions
+            .iter()
+            .filter_map(|revision| revision.template.volume);
+        revisions
+            .chain(self.spec.volume)
+            .max_by_key(|volume| volume.quota_mib)
     }
 
     /// Whether `host` runs the application's instances, and may therefore have the application's keys, secrets and

@@ -14,7 +14,7 @@ use dujiang_types::ScopeLevel;
 pub const MOUNT_PATH: &str = "/volume";
 /// The last part of the name under which an agent reports the mount of a volume: `APPLICATION-volume`.
 pub const MOUNT_PROCESS: &str = "volume";
-/// The file, beside a program's directory, that shows that the object store has not lost the volume.
+/// The empty object in a volume's bucket that shows that the object store has not lost the volume.
 pub const MARKER_FILE: &str = "created";
 /// The failure that a mount reports while the volume has reached its quota.
 pub const FULL: &str = "the volume is full; delete files, or raise volume.quota_mib";

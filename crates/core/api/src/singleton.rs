@@ -31,7 +31,11 @@ pub struct SingletonStatus {
 impl SingletonStatus {
     /// The host that should run the singletons now; `None` during a handover.
     pub fn active_host(&self) -> Option<&HostId> {
-        self.host.as_ref().filter(|_| !self.stopping)
+        if self.stopping {
+            None
+        } else {
+            self.host.as_ref()
+        }
     }
 }
 

@@ -34,11 +34,8 @@ pub struct BucketSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicatedVolumeSpec {
-    /// The size in MiB beyond which writes are refused.
+    /// The size of the volume's file system in MiB. It cannot be lowered.
     pub quota_mib: u32,
-    /// Whether several hosts mount the volume at once. This is safe only for files that are written once.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub shared: bool,
 }
 
 /// Adjusts `instances` to the load of the busiest instance. The target that needs more instances wins.

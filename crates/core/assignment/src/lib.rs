@@ -21,5 +21,7 @@ pub use assignment::{
 };
 pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
 pub use receiver::AssignmentReceiver;
-pub use storage::{AssignedBucket, BucketReport, StorageAssignment, StorageReport, bucket_name};
+pub use storage::{
+    AssignedBucket, BucketReport, StorageAssignment, StorageReport, VolumeState, bucket_name,
+};
 pub use task::{Task, TaskState, Work, WorkReport};

@@ -98,3 +98,26 @@ pub enum BucketReport {
 pub fn bucket_name(uid: &str) -> String {
     format!("dujiang-{uid}")
 }
+
+/// What the host that mounts a volume records in the volume's bucket, every few seconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeState {
+    /// The size of the disk image in bytes; 0 until the image has a file system.
+    pub size_bytes: u64,
+    /// The bytes that are not available for files, including the file system's own structures.
+    pub used_bytes: u64,
+    /// The number of files and directories.
+    pub files: u64,
+    /// The random ID of the mount that writes the image; `None` after a clean unmount.
+    pub writer: Option<String>,
+    /// A number that increases with each update of this state.
+    pub sequence: u64,
+    /// The snapshot for which the writer preserves each block before the block's first change.
+    pub snapshot: Option<String>,
+}
+
+impl VolumeState {
+    /// The name of the object that holds the state, as JSON.
+    pub const FILE: &str = "state.json";
+}

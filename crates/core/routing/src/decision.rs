@@ -109,6 +109,8 @@ pub struct CompiledApplication {
     pub grants: Vec<Grant>,
     /// Whether the application runs behind sidecars.
     pub has_sidecars: bool,
+    /// Whether the web process is a singleton.
+    pub is_singleton: bool,
     /// Whether the application's environment is in the DMZ.
     pub is_in_dmz: bool,
     /// The URL path of the application's metrics.
@@ -160,6 +162,7 @@ impl CompiledApplication {
             grants: route.grants.clone(),
             cache: route.cache,
             has_sidecars: route.has_sidecars,
+            is_singleton: route.is_singleton,
             is_in_dmz: route.is_in_dmz,
             metrics: route.metrics.clone(),
             certificate: route.certificate.clone(),

@@ -103,6 +103,9 @@ pub struct ApplicationRoute {
     pub has_sidecars: bool,
     /// Whether each host has a cache of its own, which is coherent only if one host serves all requests of a unit.
     pub has_local_cache: bool,
+    /// Whether the web process is a singleton, whose requests wait while its instance is being replaced.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_singleton: bool,
     /// Whether the application's environment is in the DMZ.
     pub is_in_dmz: bool,
     /// The URL path of the application's metrics, which clients cannot request.

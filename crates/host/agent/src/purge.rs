@@ -147,7 +147,7 @@ fn erase_logs(
 /// The application of a process such as `shop-0`, `shop-cache` or `shop-proxy`.
 fn application_of(process: &str) -> Option<AppId> {
     let (application, role) = process.rsplit_once('-')?;
-    if role.parse::<u16>().is_ok() || matches!(role, "cache" | "proxy") {
+    if role.parse::<u16>().is_ok() || matches!(role, "cache" | "proxy" | "volume") {
         application.parse().ok()
     } else {
         None

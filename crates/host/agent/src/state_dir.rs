@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The directory within a mounted volume that programs see, and that backups contain.
-pub(crate) const FILES_DIR: &str = "files";
-
 /// The directory `stateful/UID` of one application. Only the agent's user can enter it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateDir(pub(crate) PathBuf);
@@ -57,6 +54,6 @@ impl StateDir {
 
     /// The directory within the mount that programs see.
     pub(crate) fn files(&self) -> PathBuf {
-        self.mount_point().join(FILES_DIR)
+        self.mount_point().join("files")
     }
 }

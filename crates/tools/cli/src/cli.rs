@@ -23,9 +23,8 @@ use dujiang_types::ids::NameError;
 use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
-    agent, apply, control, copy_volume, db, diff, doctor, down, gateway, guard, init, join,
-    mainframe, manifest, mount_volume, s3_gateway, store, support_bundle, telemetry, token, up,
-    watchdog,
+    agent, apply, control, db, diff, doctor, down, gateway, guard, init, join, mainframe, manifest,
+    mount_volume, s3_gateway, store, support_bundle, telemetry, token, up, watchdog,
 };
 
 const AFTER_HELP: &str = "\
@@ -183,7 +182,6 @@ register! {
         Gateway => gateway,
         S3Gateway => s3_gateway,
         MountVolume => mount_volume,
-        CopyVolume => copy_volume,
         Watchdog => watchdog,
         Sidecar => sidecar,
         DatabaseProxy => database_proxy,

@@ -177,7 +177,7 @@ fn name_for(word: &str, scope_of: &dyn Fn(&str) -> Option<Scope>) -> Option<Stri
     let is_name = !name.is_empty() && !name.contains(['/', '.', ':', '@', '_']);
     let process = suffix.trim_end_matches(['.', ':']).split('@').next()?;
     let is_process_part =
-        |part: &str| matches!(part, "cache" | "proxy") || part.parse::<u16>().is_ok();
+        |part: &str| matches!(part, "cache" | "proxy" | "volume") || part.parse::<u16>().is_ok();
     let mut parts = process.split('-');
     let is_whole_id = parts.next() == Some("") && parts.all(is_process_part);
     // PostgreSQL logs `ROLE@DATABASE`, where both are ids. Those are the engine's own names.

@@ -94,6 +94,13 @@ impl RequestContext<'_> {
             if route.unit().is_none() {
                 let may_retry = match busy_wait_max(&route, &problem) {
                     Some(max) => failed_at.elapsed() < max,
+                    // A singleton has no instance between its stop and the start of its successor.
+                    None if route
+                        .application()
+                        .is_some_and(|application| application.is_singleton) =>
+                    {
+                        failed_at.elapsed() < SIDECAR_HOLD_MAX
+                    }
                     None => route.has_sidecars() && retry < KEYLESS_RETRIES_MAX,
                 };
                 if !may_retry {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
 use dujiang_api::replicated_volume::MARKER_FILE;
-use dujiang_assignment::BucketReport;
+use dujiang_assignment::{BucketReport, VolumeState};
 use dujiang_service::lock;
 use dujiang_service::s3::xml;
 use dujiang_types::error::chain;
@@ -37,7 +37,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     pub(crate) uid: String,
-    /// Whether the bucket stores a volume. Its writes do not pass the gateway, so it is measured continuously.
+    /// Whether the bucket stores a volume. Its writes do not pass the gateway, so the usage that its mount
+    /// records is read continuously.
     is_volume: bool,
     /// When a request of the bucket's application last ended with a server error.
     pub(crate) failed_at: Mutex<Option<Instant>>,
@@ -223,11 +224,12 @@ impl Bucket {
         };
 
         if self.is_volume {
-            usage.objects = upstream.metadata_entries(&self.uid).await?;
-            usage.used_bytes = upstream
-                .stored_bytes(&self.uid)
-                .await?
-                .max(usage.objects * OBJECT_BYTES_MIN);
+            let request = S3Request::new(Method::GET, VolumeState::FILE);
+            if let Some(response) = upstream.call(&self.uid, request).await? {
+                let state: VolumeState = response.json().await?;
+                usage.objects = state.files;
+                usage.used_bytes = state.used_bytes;
+            }
             return Ok(usage);
         }
 

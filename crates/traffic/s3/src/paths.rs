@@ -31,11 +31,10 @@ impl<'a> PathChecks<'a> {
     ) -> Result<(), Error> {
         // SeaweedFS ignores the conditions and the range in a request for a folder marker, and cannot tag a marker.
         let is_marker = request.key.ends_with('/');
-        let is_conditional = request
-            .headers
-            .keys()
-            .any(|name| name == "range" || name.as_str().starts_with("if-"));
-        if request.query.contains_key("tagging") || is_marker && is_conditional {
+        let has_options = request.headers.keys().any(|name| {
+            name == "range" || name == "x-amz-tagging" || name.as_str().starts_with("if-")
+        });
+        if request.query.contains_key("tagging") || is_marker && has_options {
             let creates = request.method == Method::PUT && request.query.is_empty();
             if !creates {
                 self.require_object(&request.key).await?;

@@ -1,4 +1,4 @@
-//! The client of the object store: signed S3 requests, and the calls that are specific to SeaweedFS.
+//! The client of the object store: signed S3 requests, and the two calls that are specific to SeaweedFS.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,8 +17,6 @@ use dujiang_service::s3::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query, header_text,
 };
 use dujiang_service::s3::xml;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
 use serde::{Deserialize, Serialize};
@@ -67,9 +65,6 @@ struct VolumeServerStatus {
 struct Volume {
     id: u32,
     file_count: u64,
-    collection: String,
-    size: u64,
-    deleted_byte_count: u64,
 }
 
 /// The request body of etcd's `POST /v3/kv/range`, with which the gateway counts a bucket's entries in the metadata
@@ -325,52 +320,19 @@ impl Upstream {
             .map_or(Ok(0), |count| count.parse().map_err(|_| Error::Incomplete))
     }
 
-    /// The SeaweedFS volumes on one host; `None` if its volume server does not answer.
-    async fn volumes_on(&self, host: IpAddr) -> Option<Vec<Volume>> {
-        let address = SocketAddr::new(host, ports::VOLUME);
-        let request = self.client.get(format!("https://{address}/status"));
-
-        let status: VolumeServerStatus = expect_success(request).await.ok()?.json().await.ok()?;
-        Some(status.volumes.unwrap_or_default())
-    }
-
-    /// The bytes that one copy of the bucket's data takes in SeaweedFS, without listing the bucket. All data is on two
-    /// hosts, so this fails only if more than one volume server does not answer.
-    pub(crate) async fn stored_bytes(&self, uid: &str) -> Result<u64, Error> {
-        let hosts = &self.seaweedfs.as_ref().ok_or(Error::Incomplete)?.hosts;
-        let mut requests: FuturesUnordered<_> =
-            hosts.iter().map(|host| self.volumes_on(*host)).collect();
-        let collection = bucket_name(uid);
-
-        let mut sizes = BTreeMap::new();
-        let mut missing = hosts.len();
-        while missing > 1 {
-            let Some(volumes) = requests.next().await.ok_or(Error::Incomplete)? else {
-                continue;
-            };
-
-            missing -= 1;
-            for volume in volumes
-                .iter()
-                .filter(|volume| volume.collection == collection)
-            {
-                sizes.insert(
-                    volume.id,
-                    volume.size.saturating_sub(volume.deleted_byte_count),
-                );
-            }
-        }
-
-        Ok(sizes.values().sum())
-    }
-
     /// Counts the SeaweedFS volumes that hold files but exist on only one host, for
     /// [`dujiang_assignment::StorageReport::unreplicated_volumes`]. Returns `None` for an existing S3 service, or if a
     /// volume server does not answer.
     pub(crate) async fn unreplicated_volumes(&self) -> Option<usize> {
         let mut file_counts = BTreeMap::<u32, Vec<u64>>::new();
         for host in &self.seaweedfs.as_ref()?.hosts {
-            for volume in self.volumes_on(*host).await? {
+            let request = self.client.get(format!(
+                "https://{}/status",
+                SocketAddr::new(*host, ports::VOLUME)
+            ));
+            let status: VolumeServerStatus =
+                expect_success(request).await.ok()?.json().await.ok()?;
+            for volume in status.volumes.unwrap_or_default() {
                 file_counts
                     .entry(volume.id)
                     .or_default()

@@ -91,7 +91,7 @@ async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<Option<ExitStatus>> {
     let mut context = Context::new(options.identity, options.bindings)?;
-    context.relays_remote_outbox = !options.template.runs_on_every_host()
+    context.relays_remote_outbox = options.template.singleton
         && options
             .launch
             .as_ref()

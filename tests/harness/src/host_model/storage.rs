@@ -34,8 +34,7 @@ pub(super) fn run_volume_task(task: &VolumeTask) -> Option<FileBackup> {
         id: task.bucket_uid.clone(),
         time: Timestamp::now(),
         bytes: 0,
-        consistent: true,
-        replaced: false,
+        replaced_at: None,
         key_version: task.passwords.active().number,
     })
 }

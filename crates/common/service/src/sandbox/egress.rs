@@ -134,12 +134,31 @@ async fn serve_connection(mut client: TcpStream, rules: watch::Receiver<Rules>) 
     }
 }
 
+/// Whether the host would reach `destination` from that same address. Connecting a UDP socket sends no packet.
+fn is_own_address(destination: std::net::SocketAddrV4) -> bool {
+    let source = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
+        socket.connect(destination)?;
+        socket.local_addr()
+    });
+    source
+        .ok()
+        .is_none_or(|source| source.ip() == *destination.ip())
+}
+
 async fn relay(client: &mut TcpStream, mut rules: watch::Receiver<Rules>) -> io::Result<()> {
     let original = SockRef::from(&*client).original_dst_v4()?.as_socket_ipv4();
     let destination = original.ok_or(io::ErrorKind::Unsupported)?;
 
+    // A tenant can request all ports of a public address, and the control plane does not know all addresses of a host.
+    let address = *destination.ip();
+    let needs_port = !address.is_private() && !address.is_loopback() && is_own_address(destination);
+
     let denied = async {
-        let is_denied = |rules: &Rules| !rules.iter().any(|rule| rule.allows(destination));
+        let is_denied = |rules: &Rules| {
+            !rules
+                .iter()
+                .any(|rule| rule.allows(destination) && (rule.port.is_some() || !needs_port))
+        };
         drop(rules.wait_for(is_denied).await);
     };
     let copy = async {

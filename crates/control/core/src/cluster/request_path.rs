@@ -1,7 +1,6 @@
 //! Collects the reports about the gateways and instances through which a unit's requests pass.
 
 use dujiang_api::Kind as _;
-use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec, KeySource};
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::InstanceReport;
@@ -69,7 +68,7 @@ fn host_path<'a>(
     // An application that is suspended, or has only workers, is meant to have no web instance.
     let instances = if command.is_empty() || !application.is_active() {
         PartState::Ready
-    } else if template.is_none_or(InstanceTemplate::runs_on_every_host) {
+    } else if template.is_none_or(|template| !template.singleton) {
         PartState::of(web_instances(application, host, report))
     } else {
         // Requests reach an instance on another host through that host's gateway.

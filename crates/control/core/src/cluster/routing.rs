@@ -164,6 +164,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
         is_private: !spec.shares_default_host(),
         has_sidecars: !spec.sdk,
+        is_singleton: spec.singleton && application.is_active(),
         has_local_cache: spec.cache.is_some_and(|cache| !cache.durable),
         is_in_dmz: cache.is_in_dmz(application.scope()),
         metrics: spec.metrics.clone(),

@@ -106,6 +106,7 @@ impl Workflow for BackupVolumeWorkflow {
             .extract_if(.., |backup| backup.time < oldest)
             .collect();
         backups.push(backup.clone());
+        volume.status.backup_failure = None;
         ctx.txn.save(&volume)?;
 
         operation

@@ -16,6 +16,7 @@ use dujiang_control_core::operations::{Context, Lock, wait};
 use dujiang_database::operation::RestoreApplication;
 use dujiang_hosts::work_report;
 use dujiang_workflow::Progress;
+use jiff::Timestamp;
 
 use super::task::{self, Outcome};
 
@@ -31,11 +32,13 @@ pub(crate) fn volume_of<'a>(
     cache: &'a ResourceCache,
     params: &RestoreApplication,
 ) -> Option<&'a ReplicatedVolume> {
+    if params.keep_volume {
+        return None;
+    }
+
     let id = params.application.as_str();
     cache.get::<ApplicationSpec>(id)?.declared_volume()?;
-    cache
-        .get::<ReplicatedVolumeSpec>(id)
-        .filter(|_| !params.keep_volume)
+    cache.get::<ReplicatedVolumeSpec>(id)
 }
 
 pub(crate) fn lock(cache: &ResourceCache, params: &RestoreApplication) -> Option<Lock> {
@@ -68,14 +71,28 @@ fn choose_backup<'a>(
         ));
     }
 
-    // Replaced files were no longer in use at the time of their backup, so only that exact time selects them.
-    let mut backups = volume
+    let time = params.time.unwrap_or(Timestamp::MAX);
+    let last = volume
         .status
         .backups
         .iter()
-        .filter(|backup| !backup.replaced || params.time == Some(backup.time));
-    backups.rfind(|backup| params.time.is_none_or(|time| backup.time <= time))
-        .ok_or_else(|| rejected("the volume has no backup from that time or earlier; choose a later time, or add --keep-volume"))
+        .rfind(|backup| backup.time <= time);
+
+    match last {
+        None => Err(rejected(
+            "the volume has no backup from that time or earlier; choose a later time, or add --keep-volume",
+        )),
+        Some(backup)
+            if backup
+                .replaced_at
+                .is_some_and(|replaced_at| replaced_at < time) =>
+        {
+            Err(rejected(
+                "the volume has no backup between its last restore and that time; choose the time of a backup",
+            ))
+        }
+        Some(backup) => Ok(backup),
+    }
 }
 
 pub(crate) async fn run(
@@ -93,7 +110,7 @@ pub(crate) async fn run(
         return Ok(Progress::Done);
     };
 
-    let copy = ctx.operation_uid.clone();
+    let copy = operation.metadata.uid.clone();
     let is_staged = volume.status.inactive_copies.get(&copy) == Some(&BucketPhase::Pending);
     let is_switched = *storage_uid(&volume) == copy;
     let (event, reason) = match step {
@@ -109,13 +126,14 @@ pub(crate) async fn run(
             let replaced = storage_uid(&volume).clone();
             let status = &mut volume.status;
             status.inactive_copies.remove(&copy);
+            status.replaced_copy = Some(replaced.clone());
             status.inactive_copies.insert(replaced, BucketPhase::Active);
             status.active_copy = Some(copy);
             status.backup_scheduled_at = None;
             ("switching", "the restored copy replaces the volume")
         }
         VolumeStep::Switch if is_switched => {
-            return await_unmount(&ctx.cluster, params, &volume, operation).await;
+            return await_unmount(&ctx.cluster, &volume, operation).await;
         }
         VolumeStep::Archive if is_switched => return archive(ctx, volume, operation).await,
         _ => return Ok(Progress::Done),
@@ -153,8 +171,14 @@ async fn fill(
 ) -> ApiResult<Progress> {
     let backup = choose_backup(volume, params)?;
     let action = VolumeAction::Restore(backup.clone());
-    if let Outcome::Running =
-        task::poll(&ctx.cluster, operation, volume, &ctx.operation_uid, action).await?
+    if let Outcome::Running = task::poll(
+        &ctx.cluster,
+        operation,
+        volume,
+        &operation.metadata.uid,
+        action,
+    )
+    .await?
     {
         return Ok(Progress::Waiting);
     }
@@ -170,7 +194,6 @@ async fn fill(
 /// Waits until no host can write to the replaced copy, so that no write after the restore is lost with that copy.
 async fn await_unmount(
     cluster: &Cluster,
-    params: &RestoreApplication,
     volume: &ReplicatedVolume,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
@@ -179,14 +202,13 @@ async fn await_unmount(
     let holder = application.status.singleton.and_then(|status| status.host);
 
     for host in &store.spec.hosts {
-        let is_fenced = params.fenced.iter().any(|name| name == host.as_str());
         let may_write = match work_report(cluster, host).and_then(|report| report.storage.clone()) {
             Some(report) => volume
                 .status
                 .inactive_copies
                 .keys()
                 .any(|uid| report.mountable.contains(uid)),
-            None => !is_fenced && (volume.spec.shared || holder.as_ref() == Some(host)),
+            None => holder.as_ref() == Some(host),
         };
 
         if may_write {
@@ -200,14 +222,13 @@ async fn await_unmount(
     Ok(Progress::Done)
 }
 
-/// Backs up each replaced copy, and then has the copy erased.
+/// Backs up the replaced copy, and then has the copy erased.
 async fn archive(
     ctx: &mut Context,
     mut volume: ReplicatedVolume,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let mut copies = volume.status.inactive_copies.clone().into_iter();
-    let Some((uid, _)) = copies.find(|(_, phase)| *phase == BucketPhase::Active) else {
+    let Some(uid) = volume.status.replaced_copy.clone() else {
         return Ok(Progress::Done);
     };
 
@@ -227,19 +248,30 @@ async fn archive(
             }
         };
 
+    // The backup stands for the time in which the application was closed, to which a second restore can return.
+    let time_of = |name: &str| {
+        operation
+            .status
+            .events
+            .iter()
+            .find(|event| event.name == name)
+            .map(|event| event.at)
+    };
+    let replaced_at = time_of("switching").unwrap_or(now);
+    let backup = backup.map(|backup| FileBackup {
+        time: time_of("closed").unwrap_or(replaced_at),
+        replaced_at: Some(replaced_at),
+        ..backup
+    });
+
     let reason = match &backup {
         Some(backup) => format!("the replaced files are in {}", task::describe(backup)),
         None => "the object store had lost the replaced files".to_owned(),
     };
     operation.status.log("archived", reason, now);
 
-    volume
-        .status
-        .backups
-        .extend(backup.map(|backup| FileBackup {
-            replaced: true,
-            ..backup
-        }));
+    volume.status.backups.extend(backup);
+    volume.status.replaced_copy = None;
     volume
         .status
         .inactive_copies

@@ -74,15 +74,16 @@ impl Controller for VolumeBackupScheduler {
             }
 
             let created_at = volume.metadata.created_at.unwrap_or_default();
+            let has_failed = volume.status.backup_failure.is_some();
             let due_at = volume
                 .status
                 .backups
                 .last()
-                .filter(|backup| !backup.replaced)
+                .filter(|backup| backup.replaced_at.is_none() && !has_failed)
                 .map_or(created_at, |backup| backup.time + interval);
             overdue.push((
                 vec![("application", volume.id().to_owned())],
-                f64::from(now > due_at + interval),
+                f64::from(has_failed || now > due_at + interval),
             ));
 
             let attempted_at = volume.status.backup_scheduled_at.unwrap_or(created_at);
@@ -92,7 +93,7 @@ impl Controller for VolumeBackupScheduler {
         }
         cluster.metrics.set_gauge(
             "replicated_volume_backup_overdue",
-            "Whether the volume's backup is late by a whole interval",
+            "Whether the volume's backup has failed, or is late by a whole interval",
             overdue,
         );
 

@@ -72,7 +72,15 @@ pub(super) async fn poll(
         TaskState::Succeeded(result) => serde_json::from_value(result)
             .map(Outcome::Done)
             .map_err(ApiError::internal),
-        TaskState::Failed(cause) => Err(rejected(cause)),
+        TaskState::Failed(cause) => {
+            // A failed step discards its transaction, so this write cannot be part of it.
+            if volume.status.backup_failure.as_ref() != Some(&cause) {
+                let mut failed = volume.clone();
+                failed.status.backup_failure = Some(cause.clone());
+                cluster.save(failed).await?;
+            }
+            Err(rejected(cause))
+        }
         TaskState::Blocked(_) if tasks::is_lost(cluster, &host) => Err(rejected(
             "the host that copies the volume is unreachable; start the operation again",
         )),
@@ -83,11 +91,5 @@ pub(super) async fn poll(
 /// Describes a backup for an operation's log and for its approver.
 pub(super) fn describe(backup: &FileBackup) -> String {
     let FileBackup { id, time, .. } = backup;
-    if backup.consistent {
-        format!("backup {id} of {time}")
-    } else {
-        format!(
-            "backup {id} of {time}, whose files were changing and may not agree with each other"
-        )
-    }
+    format!("backup {id} of {time}")
 }

@@ -270,13 +270,9 @@ async fn end_canary(ctx: &mut Context, progress: &RolloutProgress) -> ApiResult<
 /// Whether the application's canary is its only working version: the canary is ready and receives customers, and no
 /// stable instance is ready. An undo then keeps the canary serving.
 fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
-    let Some(canary) = application
-        .status
-        .canary
-        .as_ref()
-        .filter(|canary| canary.is_ready && canary.traffic.window > 0)
-        .filter(|_| !replaces_singleton(application))
-    else {
+    let Some(canary) = application.status.canary.as_ref().filter(|canary| {
+        canary.is_ready && canary.traffic.window > 0 && !replaces_singleton(application)
+    }) else {
         return false;
     };
 

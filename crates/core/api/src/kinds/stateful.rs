@@ -5,8 +5,8 @@ use dujiang_types::FieldErrors;
 use crate::platform::{Application, ApplicationSpec, KeySource};
 
 /// The smallest quota of a volume, in MiB.
-const VOLUME_MIB_MIN: u64 = 16;
-/// The largest quota of a volume, in MiB. The quota also bounds the number of files, and the metadata of all files
+const VOLUME_MIB_MIN: u64 = 32;
+/// The largest quota of a volume, in MiB. Each block of 64 KiB is an object, and the metadata of all objects
 /// must fit into the object store's etcd.
 const VOLUME_MIB_MAX: u64 = 64 << 10;
 
@@ -15,8 +15,7 @@ pub(super) fn validate(
     old: Option<&Application>,
     errors: &mut FieldErrors,
 ) {
-    let template = spec.template();
-    if !template.needs_lease() && spec.volume.is_none() {
+    if !spec.template().needs_lease() {
         return;
     }
 
@@ -33,16 +32,16 @@ pub(super) fn validate(
     );
 
     // Both of these features send requests to the host of the database's primary, which may have no instance.
-    if !template.runs_on_every_host() {
+    if spec.singleton {
         errors.require(
             spec.routes.iter().all(|route| route.key == KeySource::None),
             "spec.routes",
-            "a route cannot have a `key` if the application is a singleton or has a volume",
+            "a route cannot have a `key` if the application is a singleton",
         );
         errors.require(
             spec.cache.is_none_or(|cache| cache.durable),
             "spec.cache",
-            "a singleton or an application with a volume needs `durable: true`",
+            "a singleton needs `durable: true`",
         );
     }
 
@@ -53,15 +52,13 @@ pub(super) fn validate(
         VOLUME_MIB_MIN..=VOLUME_MIB_MAX,
     );
     errors.require(
-        volume.shared || spec.total_instance_count(2) == spec.total_instance_count(1),
-        "spec.volume",
-        "only one host can write it, so set `singleton: true` on the web process and on each worker; \
-         if every file is written only once, set `shared: true` instead",
-    );
+spec.total_instance_count(2) == spec.total_instance_count(1), "spec.volume",
+"only one host can mount it, so set `singleton: true` on the web process and on each worker");
     errors.require(
-        old.and_then(Application::declared_volume).is_none_or(|old| old.shared == volume.shared),
-        "spec.volume.shared",
-        "cannot change while the volume is mounted; first deploy without `volume`, which keeps the files",
+        old.and_then(|old| old.spec.volume)
+            .is_none_or(|old| old.quota_mib <= volume.quota_mib),
+        "spec.volume.quota_mib",
+        "cannot be lowered, because the file system cannot shrink",
     );
 }
 
@@ -86,7 +83,6 @@ mod tests {
                 false,
             ),
             (json!({"volume": volume}), false),
-            (json!({"volume": {"quota_mib": 64, "shared": true}}), true),
             (json!({"singleton": true, "instances": 2}), false),
             (json!({"processes": worker(true), "instances": 2}), true),
             (json!({"processes": worker(true), "image": "x"}), false),

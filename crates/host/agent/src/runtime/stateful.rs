@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_api::bucket::BucketPhase;
+use dujiang_api::bucket::{BucketBacked as _, BucketPhase};
 use dujiang_api::replicated_volume::MOUNT_PROCESS;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::HostView;
 use crate::state_dir::StateDir;
-use crate::volume::{MountSettings, MountSource, MountStatus};
+use crate::volume::{MountSettings, MountStatus};
 
 pub(super) fn state_dir(view: &HostView<'_>, workload: &Workload) -> StateDir {
     StateDir::of(&view.options.data, &workload.application.metadata.uid)
@@ -39,8 +39,7 @@ pub(super) fn mount_process(view: &HostView<'_>, workload: &Workload, uid: u32) 
         .template
         .volume
         .and(application.declared_volume())?;
-    let may_mount = application.status.mounts_on(&options.host, volume)
-        && (volume.shared || has_lease(view, workload));
+    let may_mount = application.status.mounts_on(&options.host) && has_lease(view, workload);
     if !may_mount || Support::of_host().missing.is_some() {
         return None;
     }
@@ -51,11 +50,12 @@ pub(super) fn mount_process(view: &HostView<'_>, workload: &Workload, uid: u32) 
             && bucket.volume_of.as_ref() == Some(&application.metadata.uid)
     })?;
     let settings = MountSettings {
-        source: MountSource::of(options, store, bucket_uid)?,
+        host: options.host.clone(),
+        bucket_uid: bucket_uid.clone(),
         dir: state_dir(view, workload),
         storage_dir: options.storage_dir(),
         uid,
-        is_shared: volume.shared,
+        size_bytes: volume.quota_bytes(),
         key_versions: store.key.numbers(),
     };
 
@@ -80,16 +80,17 @@ pub(super) fn mount_process(view: &HostView<'_>, workload: &Workload, uid: u32) 
     })
 }
 
-/// The ID of the process that was started from `mount`, once that process has mounted the volume. The answer comes
+/// The ID of a process in the namespace in which the process `mount` has mounted the volume. The answer comes
 /// from files, so that a restarted agent keeps the programs running.
-fn mounted_by(mount: &Spec, dir: &StateDir) -> Option<i32> {
+fn mounted_by(mount: &Spec, dir: &StateDir) -> Option<u32> {
     let record: Record = files::read_json(&mount.record).ok()??;
     let stat = proc::stat(record.pid).ok()?;
 
     let is_current = stat.is_alive()
         && stat.start_ticks == record.start_ticks
         && record.fingerprint == mount.fingerprint();
-    (is_current && MountStatus::read(dir)?.pid? == record.pid.cast_unsigned()).then_some(record.pid)
+    let status = MountStatus::read(dir)?;
+    (is_current && status.pid? == record.pid.cast_unsigned()).then_some(status.namespace_pid)
 }
 
 /// Makes the report of a mount process ready only if the volume can be written.
@@ -118,8 +119,8 @@ pub(super) fn refine_report(report: &mut InstanceReport, dir: &StateDir) {
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
     flags: Vec<String>,
-    /// The ID of the mount process, whose mount namespace the sidecar enters.
-    mount_pid: Option<i32>,
+    /// The ID of the process whose mount namespace the sidecar enters.
+    mount_pid: Option<u32>,
 }
 
 impl Attachment {

@@ -1,15 +1,25 @@
-//! Mounts an application's replicated volume from the object store (ADR 0149).
+//! Mounts, backs up and restores an application's replicated volume (ADR 0149).
 //!
-//! Each mount lives in a mount namespace of its own, which the application's sidecars enter. The kernel therefore
-//! removes the mount together with its processes, and no command on the host can traverse a tenant's files by accident.
+//! A volume is an ext4 file system in a disk image, whose blocks are objects in the object store:
+//!
+//! ```text
+//! program ─► ext4 ─► loop device ─► nbdfuse ─► mount process ─► this host's filer
+//! ```
+//!
+//! The file system is mounted in a namespace of its own, which the application's sidecars enter. The kernel therefore
+//! removes the mount together with its processes.
 
-mod copy;
-mod fuse;
+mod backup;
+mod bucket;
+mod file_system;
+mod image;
+mod nbd;
 mod restic;
 mod server;
+mod snapshot;
+#[cfg(test)]
+mod tests;
 
-pub(crate) use copy::run_task;
-pub use copy::{ENV_JOB, run_job};
-pub(crate) use fuse::MountSource;
+pub(crate) use backup::run_task;
 pub(crate) use server::MountStatus;
 pub use server::{MountSettings, serve};

@@ -1,51 +1,61 @@
-//! The mount process: keeps a volume mounted, probes the volume with writes, and enforces its quota.
+//! The mount process: serves a volume's disk image under the singleton lease, and probes the file system with writes.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, chown};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
+use std::{fs, io};
 
 use dujiang_api::replicated_volume::{FULL, MARKER_FILE};
-use dujiang_assignment::{BucketReport, StorageAssignment, StorageReport};
+use dujiang_assignment::StorageAssignment;
 use dujiang_service::files;
 use dujiang_service::lease_file::{LeaseFile, open_lock};
 use dujiang_service::sandbox::{Budget, Cgroup};
+use dujiang_types::HostId;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::net::UnixListener;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 
-use super::fuse::{FuseMount, MountSource, STORED_UID};
+use super::bucket::{SNAPSHOT_REQUEST, VolumeBucket};
+use super::file_system::{FileSystem, SOCKET_FILE};
+use super::image::Image;
+use super::nbd;
 use crate::state_dir::StateDir;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the probes may fail before the volume is mounted again, which restarts its programs. The object store can
-/// need a minute and a half to recover from the loss of a data center.
-const FAILURE_MAX: Duration = Duration::from_secs(100);
+/// How long a probe may wait for the object store before the volume is reported as not ready.
+const STALL_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// With less available space, the volume is reported as full.
+const AVAILABLE_BYTES_MIN: u64 = 64 << 10;
 /// The size of the status file, which is overwritten in place so that a full disk cannot hide a failure.
 const STATUS_BYTES: usize = 1_024;
 
 /// What an agent tells the mount process. A change of any field mounts the volume again.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MountSettings {
-    pub(crate) source: MountSource,
+    pub(crate) host: HostId,
+    /// The UID of the bucket that stores the volume.
+    pub(crate) bucket_uid: String,
+    /// The size to which a smaller volume grows.
+    pub(crate) size_bytes: u64,
     pub(crate) dir: StateDir,
-    /// The directory with the storage assignment, which has the quota, and the S3 gateway's report, which has the usage.
+    /// The directory with the storage assignment, which has the object store's key.
     pub(crate) storage_dir: PathBuf,
     /// The user and group ID of the application's programs on this host.
     pub(crate) uid: u32,
-    pub(crate) is_shared: bool,
-    /// The versions of the object store's key. `weed mount` reads its certificates only when it starts.
+    /// The versions of the object store's key, which the process reads only when it starts.
     pub(crate) key_versions: Vec<u32>,
 }
 
 /// What the mount process tells its agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MountStatus {
-    /// The ID of the mount process, while programs may enter its mount namespace.
+    /// The ID of the mount process, once the volume is mounted.
     pub(crate) pid: Option<u32>,
+    /// The ID of the process whose mount namespace programs enter.
+    pub(crate) namespace_pid: u32,
     /// The reason why the last probe could not write.
     pub(crate) failure: Option<String>,
     /// The UID of the mounted bucket.
@@ -73,29 +83,20 @@ impl MountStatus {
 }
 
 /// Keeps a volume mounted until `shutdown`, and then until the programs that use the volume have exited. The calling
-/// process must have a mount namespace of its own. Fails if the mount ends, or cannot be written for a long time.
+/// process must have a mount namespace of its own. Fails if the file system or the object store fails for good.
 pub async fn serve(settings: &MountSettings, shutdown: impl Future<Output = ()>) -> io::Result<()> {
     let dir = &settings.dir;
-    files::create_private_dir(&dir.0)?;
     let mount_lock = open_lock(&dir.mount_lock())?;
     mount_lock.lock()?;
 
-    if !settings.is_shared {
-        LeaseFile::open(&dir.lease())?.hold()?;
-    }
+    LeaseFile::open(&dir.lease())?.hold()?;
     if let Some(budget) = Budget::from_env() {
         Cgroup::confine_self(&budget)?;
     }
 
-    // The cause of a failed start stays visible during the next attempt.
-    let failed_start = MountStatus::read(dir).filter(|status| status.pid.is_none());
-    settings.publish(&failed_start.unwrap_or_default())?;
-
-    let mut shutdown = std::pin::pin!(shutdown);
-    let mut mount = tokio::select! {
-        mount = timeout(FAILURE_MAX, settings.mount()) => mount?.inspect_err(|error| settings.publish_failure(error))?,
-        () = &mut shutdown => return Ok(()),
-    };
+    // The cause of a failure stays visible during the next attempt.
+    let failed = MountStatus::read(dir).filter(|status| status.pid.is_none());
+    settings.publish(&failed.unwrap_or_default())?;
 
     let users = open_lock(&dir.users_lock())?;
     let unused = async {
@@ -104,117 +105,87 @@ pub async fn serve(settings: &MountSettings, shutdown: impl Future<Output = ()>)
             sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::select! {
-        result = settings.monitor(&mut mount) => result?,
-        () = unused => {}
-    }
+    Box::pin(settings.serve_image(unused))
+        .await
+        .inspect_err(|error| settings.publish_failure(error))?;
 
-    // A write that completes shows that the filer holds no earlier write.
-    mount.set_capacity(0).await?;
-    settings.probe().await?;
-    mount.child.kill().await?;
     files::remove_file(&dir.mount_status())
 }
 
 impl MountSettings {
-    async fn mount(&self) -> io::Result<FuseMount> {
-        let uid = self.uid;
-        let flags = [
-            format!("-map.uid={uid}:{STORED_UID}"),
-            format!("-map.gid={uid}:{STORED_UID}"),
-            FuseMount::capacity_flag(self.quota_bytes()?),
-        ];
-        let mount = FuseMount::start(&self.source, &self.dir.mount_point(), &flags).await?;
+    async fn serve_image(&self, stop: impl Future<Output = ()>) -> io::Result<()> {
+        let store = files::read_json(&self.storage_dir.join(StorageAssignment::FILE))?;
+        let bucket = VolumeBucket::new(store.as_ref(), &self.host, &self.bucket_uid)?;
 
-        // A full volume must be mounted too, so that its program can delete files. A capacity of 0 is unlimited.
-        mount.set_capacity(0).await?;
-        self.probe().await?;
-
-        let files = self.dir.files();
-        let marker = self.dir.mount_point().join(MARKER_FILE);
-        let prepare = move || {
-            // A program must not start with an empty directory in place of its files.
-            if !marker.try_exists()? {
-                return Err(io::Error::other(
-                    "the object store has lost the volume; run `dujiang app restore`",
-                ));
-            }
-
-            fs::create_dir_all(&files)?;
-            if fs::metadata(&files)?.uid() == uid {
-                Ok(())
-            } else {
-                chown(&files, Some(uid), Some(uid))
-            }
-        };
-        spawn_blocking(prepare).await??;
-        Ok(mount)
-    }
-
-    /// Enforces the quota and publishes the result of each probe. Returns only with an error.
-    async fn monitor(&self, mount: &mut FuseMount) -> io::Result<()> {
-        let mut capacity = 0;
-        let mut is_full = false;
-        let mut published = MountStatus::default();
-        let mut responded_at = Instant::now();
-
-        loop {
-            // The mount's own accounting is approximate, and ignores the number of files.
-            let quota_bytes = self.quota_bytes()?;
-            is_full = self
-                .used_bytes()
-                .map_or(is_full, |used| used >= quota_bytes);
-            let wanted = if is_full { 1 } else { quota_bytes };
-            if wanted != capacity {
-                timeout(PROBE_TIMEOUT, mount.set_capacity(wanted)).await??;
-                capacity = wanted;
-            }
-
-            let failure = match self.probe().await {
-                Err(error) if error.kind() != io::ErrorKind::StorageFull => {
-                    if responded_at.elapsed() >= FAILURE_MAX {
-                        return Err(error);
-                    }
-                    Some(format!("cannot write to the object store: {error}"))
-                }
-                result => {
-                    responded_at = Instant::now();
-                    (is_full || result.is_err()).then(|| FULL.to_owned())
-                }
-            };
-
-            let status = MountStatus {
-                pid: Some(std::process::id()),
-                bucket_uid: self.source.bucket_uid.clone(),
-                failure,
-            };
-            if status != published {
-                self.publish(&status)?;
-                published = status;
-            }
-
-            if let Ok(status) = timeout(PROBE_INTERVAL, mount.child.wait()).await {
-                return Err(io::Error::other(format!(
-                    "weed mount ended with {}",
-                    status?
-                )));
-            }
+        // A program must not start with an empty directory in place of its files.
+        if bucket.get(MARKER_FILE).await?.is_none() {
+            return Err(io::Error::other(
+                "the object store has lost the volume; run `dujiang app restore`",
+            ));
         }
+
+        let mut image = Image::open(bucket.clone()).await?;
+        let needs_format = image.state().size_bytes == 0;
+        let size_bytes = image.state().size_bytes.max(self.size_bytes);
+        if !needs_format {
+            // The image must never be smaller than its file system, which is about to grow.
+            image.update(|state| state.size_bytes = size_bytes).await?;
+        }
+
+        // The absolute path can be too long for a socket.
+        std::env::set_current_dir(&self.dir.0)?;
+        files::remove_file(Path::new(SOCKET_FILE))?;
+        let listener = UnixListener::bind(SOCKET_FILE)?;
+
+        let image = Mutex::new(image);
+        let use_image = async {
+            let mut file_system = FileSystem::start(&self.dir, needs_format, self.uid).await?;
+            let namespace_pid = file_system.namespace_pid();
+            let probe = async || probe(&bucket, &image, &mut file_system, size_bytes).await;
+
+            self.monitor(namespace_pid, probe, stop).await?;
+            file_system.unmount().await
+        };
+        tokio::select! {
+            Err(error) = nbd::serve(listener, &image, size_bytes) => return Err(error),
+            result = use_image => result?,
+        }
+
+        image.into_inner().update(|state| state.writer = None).await
     }
 
-    /// Writes a file beside the program's directory, and waits until the store has the file.
-    async fn probe(&self) -> io::Result<()> {
-        let path = self
-            .dir
-            .mount_point()
-            .join(format!("probe-{}", self.source.dc));
-        let write = spawn_blocking(move || {
-            let mut file = File::create(path)?;
-            file.write_all(b"probe")?;
-            file.sync_all()
-        });
+    /// Publishes the result of each probe until `stop`. A probe is never cancelled, because it writes.
+    async fn monitor(
+        &self,
+        namespace_pid: u32,
+        mut probe: impl AsyncFnMut() -> io::Result<bool>,
+        stop: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let report = |failure: Option<&str>| {
+            self.publish(&MountStatus {
+                pid: Some(std::process::id()),
+                namespace_pid,
+                failure: failure.map(str::to_owned),
+                bucket_uid: self.bucket_uid.clone(),
+            })
+        };
 
-        timeout(PROBE_TIMEOUT, write).await??
+        let mut stop = pin!(stop);
+        let mut is_full = probe().await?;
+        loop {
+            report(is_full.then_some(FULL))?;
+            if timeout(PROBE_INTERVAL, &mut stop).await.is_ok() {
+                return Ok(());
+            }
+
+            let mut running = pin!(probe());
+            is_full = if let Ok(result) = timeout(STALL_MAX, &mut running).await {
+                result?
+            } else {
+                report(Some("writes are waiting for the object store"))?;
+                running.await?
+            };
+        }
     }
 
     fn publish(&self, status: &MountStatus) -> io::Result<()> {
@@ -230,23 +201,29 @@ impl MountSettings {
             ..MountStatus::default()
         });
     }
+}
 
-    fn quota_bytes(&self) -> io::Result<u64> {
-        let assignment: Option<StorageAssignment> =
-            files::read_json(&self.storage_dir.join(StorageAssignment::FILE))?;
-        let quota = assignment.and_then(|assignment| {
-            Some(assignment.buckets.get(&self.source.bucket_uid)?.quota_bytes)
-        });
+/// Syncs the file system, records its usage, and begins the snapshot that a backup has requested. Returns whether the
+/// volume is full.
+async fn probe(
+    bucket: &VolumeBucket,
+    image: &Mutex<Image>,
+    file_system: &mut FileSystem,
+    size_bytes: u64,
+) -> io::Result<bool> {
+    // The request is read before the sync, so that the snapshot has every write that preceded the request.
+    let request = bucket.get(SNAPSHOT_REQUEST).await?;
+    let usage = file_system.sync().await?;
 
-        quota.ok_or_else(|| io::Error::other("the volume is not assigned to this host"))
-    }
+    let mut image = image.lock().await;
+    image
+        .update(|state| {
+            state.size_bytes = size_bytes;
+            state.used_bytes = size_bytes.saturating_sub(usage.available_bytes);
+            state.files = usage.files;
+            state.snapshot = request.map(|id| String::from_utf8_lossy(&id).into_owned());
+        })
+        .await?;
 
-    fn used_bytes(&self) -> Option<u64> {
-        let report: StorageReport =
-            files::read_json(&self.storage_dir.join(StorageReport::FILE)).ok()??;
-        match report.buckets.get(&self.source.bucket_uid)? {
-            BucketReport::Measured(usage) => Some(usage.used_bytes),
-            BucketReport::Erased | BucketReport::Failed => None,
-        }
-    }
+    Ok(usage.available_bytes < AVAILABLE_BYTES_MIN || usage.available_files == 0)
 }

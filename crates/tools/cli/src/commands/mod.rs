@@ -3,7 +3,6 @@
 pub mod agent;
 pub mod apply;
 pub mod control;
-pub mod copy_volume;
 pub mod db;
 pub mod diff;
 pub mod doctor;

@@ -298,10 +298,12 @@ fn data_centers(status: &Status) -> Table {
             match name.split('@').next().unwrap_or_default() {
                 "gateway" | "telemetry" => false,
                 "dmz-gateway" => !instance.ready,
-                // The platform's own processes and the applications' caches are listed only when they are not ready.
+                // The platform's own processes and the applications' caches and mounts are listed only when they are not ready.
                 other => {
                     !(instance.ready
-                        && (other.starts_with("dujiang-") || other.ends_with("-cache")))
+                        && (other.starts_with("dujiang-")
+                            || other.ends_with("-cache")
+                            || other.ends_with("-volume")))
                 }
             }
         });

@@ -1,0 +1,170 @@
+//! The objects of one volume, which are read and written through the HTTP API of this host's filer.
+//!
+//! | Object | Content |
+//! |---|---|
+//! | `blocks/N` | Block number N of the disk image. A missing block is all zeros. |
+//! | `state.json` | The [`VolumeState`] |
+//! | `snapshots/request` | The ID of the snapshot that a backup needs |
+//! | `snapshots/ID/N` | Block number N as it was when that snapshot began |
+//! | `uploads/ID` | An object before it gets its name. One that an interrupted write has left can share its data with a block, and must not be deleted. |
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dujiang_api::object_store::ports;
+use dujiang_assignment::{StorageAssignment, VolumeState, bucket_name};
+use dujiang_pki::StorageKey;
+use dujiang_types::HostId;
+use dujiang_types::error::chain;
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use tokio::time::{Instant, sleep};
+
+pub(super) const BLOCK_BYTES: usize = 64 << 10;
+pub(super) const SNAPSHOT_REQUEST: &str = "snapshots/request";
+/// The number of blocks that are transferred at a time.
+pub(super) const CONCURRENCY: usize = 16;
+/// The timeout of one attempt to read or upload.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request is retried. The store can need a minute and a half to recover from the loss of a data center.
+const RETRY_FOR: Duration = Duration::from_secs(180);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) fn block_name(number: u64) -> String {
+    format!("blocks/{number}")
+}
+
+pub(super) fn preserved_block_name(snapshot: &str, number: u64) -> String {
+    format!("snapshots/{snapshot}/{number}")
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct VolumeBucket {
+    pub(super) client: Client,
+    /// The URL of the filer, and the path of the bucket within the filer.
+    pub(super) origin: String,
+    pub(super) path: String,
+}
+
+impl VolumeBucket {
+    /// The client uses only the filer of `host`, because writes through several filers could overtake each other.
+    pub(super) fn new(
+        store: Option<&StorageAssignment>,
+        host: &HostId,
+        uid: &str,
+    ) -> io::Result<Self> {
+        let own = store.and_then(|store| Some((store, *store.hosts.get(host)?)));
+        let (store, address) =
+            own.ok_or_else(|| io::Error::other("the volume is not assigned to this host"))?;
+        let builder = StorageKey(store.key.clone())
+            .http_client(address)
+            .map_err(io::Error::other)?;
+
+        Ok(Self {
+            client: builder
+                .timeout(ATTEMPT_TIMEOUT)
+                .build()
+                .map_err(io::Error::other)?,
+            origin: format!("https://{}", SocketAddr::new(address, ports::FILER)),
+            path: format!("/buckets/{}", bucket_name(uid)),
+        })
+    }
+
+    pub(super) async fn get(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        retry(|| self.send(Method::GET, name)).await
+    }
+
+    /// Replaces an object atomically. The object is on disk in two data centers when this method returns.
+    pub(super) async fn put(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        retry(|| self.upload_and_rename(name, content)).await
+    }
+
+    pub(super) async fn remove_snapshots(&self) -> io::Result<()> {
+        retry(|| self.send(Method::DELETE, "snapshots?recursive=true"))
+            .await
+            .map(drop)
+    }
+
+    /// Reads a block; `None` if the block was never written.
+    pub(super) async fn get_block(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        match self.get(name).await? {
+            Some(block) if block.len() != BLOCK_BYTES => {
+                Err(io::Error::other(format!("{name} of the volume is damaged")))
+            }
+            block => Ok(block),
+        }
+    }
+
+    pub(super) async fn state(&self) -> io::Result<VolumeState> {
+        match self.get(VolumeState::FILE).await? {
+            Some(json) => Ok(serde_json::from_slice(&json)?),
+            None => Ok(VolumeState::default()),
+        }
+    }
+
+    pub(super) async fn put_state(&self, state: &VolumeState) -> io::Result<()> {
+        self.put(VolumeState::FILE, &serde_json::to_vec(state)?)
+            .await
+    }
+
+    fn request(&self, method: Method, name: &str) -> RequestBuilder {
+        self.client
+            .request(method, format!("{}{}/{name}", self.origin, self.path))
+    }
+
+    /// Sends a request without a body. Returns `None` if the object does not exist.
+    async fn send(&self, method: Method, name: &str) -> reqwest::Result<Option<Vec<u8>>> {
+        let response = self.request(method, name).send().await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+
+        Ok(Some(response.error_for_status()?.bytes().await?.into()))
+    }
+
+    /// The filer completes an abandoned upload whenever a stalled volume server resumes. Under its final name, that upload
+    /// would replace a newer block. A rename involves only the filer and its etcd member, whose stalls are bounded.
+    async fn upload_and_rename(&self, name: &str, content: &[u8]) -> reqwest::Result<()> {
+        let temporary = format!("uploads/{}", uuid::Uuid::new_v4());
+        let upload = self
+            .request(Method::PUT, &temporary)
+            .header("content-type", "application/octet-stream");
+        upload
+            .body(content.to_vec())
+            .send()
+            .await?
+            .error_for_status()?
+            .bytes()
+            .await?;
+
+        let rename = self.request(
+            Method::POST,
+            &format!("{name}?mv.from={}/{temporary}", self.path),
+        );
+        rename
+            .timeout(RETRY_FOR)
+            .send()
+            .await?
+            .error_for_status()
+            .map(drop)
+    }
+}
+
+/// Repeats a request until it succeeds, so that a program waits for the store instead of getting an I/O error.
+async fn retry<T, F: Future<Output = reqwest::Result<T>>>(
+    attempt: impl Fn() -> F,
+) -> io::Result<T> {
+    let started = Instant::now();
+    loop {
+        let error = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => chain(&error.without_url()),
+        };
+        if started.elapsed() >= RETRY_FOR {
+            return Err(io::Error::other(format!("the object store fails: {error}")));
+        }
+
+        tracing::warn!(error, "repeating a request to the object store");
+        sleep(RETRY_DELAY).await;
+    }
+}
