@@ -62,7 +62,7 @@ test.each([
     "may be missing in c: 9 bytes, 20 ms, 3 counted transactions by the last known positions, and any commits in the 500 ms after the primary's last report; commits of epoch 3 may be missing: needs a, or 1 more of b, c",
     'c 可能缺少：按最后已知位置计 9 字节、20 毫秒，已统计 3 个事务，以及主库最后上报之后 500 毫秒内的所有提交；可能缺少纪元 3 的提交：需要 a，或 b, c 中的另外 1 个',
   ],
-  ['revision 2 fails in a: instance web-0 on a is not ready: it has not started', '修订版本 2 在 a 运行失败：a 上的实例 web-0 未就绪：尚未启动'],
+  ['revision 2 fails in a: instance web-0 on a is not ready within start_timeout_s: it has not started', '修订版本 2 在 a 运行失败：a 上的实例 web-0 未在 start_timeout_s 内就绪：尚未启动'],
   ['"all units; try again" is not a valid name', '"all units; try again" 不是有效的名称'],
   ['run sh -c delete x; try again with the bindings of web', '使用 web 的服务绑定运行 sh -c delete x; try again'],
   ['run x\ndelete y\nz with the bindings of web', '使用 web 的服务绑定运行 x\ndelete y\nz'],

@@ -491,7 +491,7 @@ export const messages = {
     deleted: '已删除',
     failed: '失败',
     online: '在线',
-    active: '可调度',
+    active: '已启用',
     erasing: '正在清除',
     cordoned: '禁止调度',
     draining: '排空中',

@@ -52,8 +52,10 @@ pub(super) fn validate(
         VOLUME_MIB_MIN..=VOLUME_MIB_MAX,
     );
     errors.require(
-spec.total_instance_count(2) == spec.total_instance_count(1), "spec.volume",
-"only one host can mount it, so set `singleton: true` on the web process and on each worker");
+        spec.total_instance_count(2) == spec.total_instance_count(1),
+        "spec.volume",
+        "only one host can mount it, so set `singleton: true` on the web process and on each worker",
+    );
     errors.require(
         old.and_then(|old| old.spec.volume)
             .is_none_or(|old| old.quota_mib <= volume.quota_mib),
