@@ -1,5 +1,7 @@
 //! Singletons and volumes, with fake hosts.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use dujiang_api::bucket::BucketPhase;
 use dujiang_api::operation::Operation;
@@ -148,8 +150,14 @@ async fn volume_is_billed_and_purged_with_its_application() {
 
     set_retention(server, 0).await;
     hosts
-        .until(server, "purged", &|cache| {
-            cache.applications.is_empty() && cache.list::<ReplicatedVolumeSpec>().next().is_none()
+        .until(server, "erased", &|cache| {
+            cache.list::<ReplicatedVolumeSpec>().next().is_none()
         })
+        .await;
+
+    // The garbage collector checks a waiting application once a minute. Only the fixture's `shop` remains.
+    server.advance(Duration::from_secs(60)).await;
+    hosts
+        .until(server, "purged", &|cache| cache.applications.len() == 1)
         .await;
 }
