@@ -134,15 +134,18 @@ async fn serve_connection(mut client: TcpStream, rules: watch::Receiver<Rules>) 
     }
 }
 
-/// Whether the host would reach `destination` from that same address. Connecting a UDP socket sends no packet.
+/// Whether `destination` has an address of this host; `true` if the check itself fails.
+///
+/// A host can send only from its own addresses. Binding alone is no proof, because `ip_nonlocal_bind` permits any
+/// address. Connecting a UDP socket sends no packet.
 fn is_own_address(destination: std::net::SocketAddrV4) -> bool {
-    let source = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect(destination)?;
-        socket.local_addr()
-    });
-    source
-        .ok()
-        .is_none_or(|source| source.ip() == *destination.ip())
+    let connected = std::net::UdpSocket::bind((*destination.ip(), 0))
+        .and_then(|socket| socket.connect(destination));
+
+    !matches!(
+        connected.map_err(|error| error.kind()),
+        Err(io::ErrorKind::AddrNotAvailable | io::ErrorKind::NetworkUnreachable)
+    )
 }
 
 async fn relay(client: &mut TcpStream, mut rules: watch::Receiver<Rules>) -> io::Result<()> {
