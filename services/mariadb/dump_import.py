@@ -1,0 +1,195 @@
+"""The `import` script: loads a dump of MySQL 5.7, MySQL 8 or MariaDB into the empty database.
+
+The dump is untrusted. No command-line client reads the dump, so commands such as `\\!` do not exist,
+and the statements run with only an application's rights. The patterns in this file give clear
+messages and adapt the dump; the server's privileges are the security boundary.
+"""
+
+import re
+import sys
+
+import pymysql
+
+import dump_reader
+import loading
+import member
+from dump_reader import NAME, QUOTED, unquote
+from member import DATABASE, Refusal, execute, query, quote
+
+VERSION_MARKS = re.compile(rb"/\*M?!\d*|\*/")
+ACCOUNT_PART = rb"(?:`[^`]*`|'[^']*'|\"[^\"]*\"|[\w.%$-]+)"
+ADAPTED = re.compile(
+    rb"(?P<definer>\bDEFINER\s*=\s*" + ACCOUNT_PART + rb"@" + ACCOUNT_PART + rb")"
+    rb"|\butf8mb4_0900_(?P<collation>ai_ci|as_ci|as_cs|bin)\b|" + QUOTED,
+    re.I | re.S,
+)
+SELECTS_DATABASE = re.compile(rb"(?:USE|CREATE DATABASE(?: IF NOT EXISTS)?) (" + NAME + rb")", re.I)
+# Statements about the source server, its replication or its locks.
+SKIPPED = re.compile(
+    rb"(?:UN)?LOCK TABLES|(?:DROP|ALTER) DATABASE|ALTER TABLE " + NAME + rb" (?:DIS|EN)ABLE KEYS|CHANGE (?:MASTER|REPLICATION)"
+    rb"|SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos|@@SESSION\.SQL_LOG_BIN)",
+    re.I,
+)
+ALLOWED = re.compile(rb"(?:SET|CREATE|DROP|ALTER|COMMIT|BEGIN|START TRANSACTION|(?:DO|SELECT) SETVAL)\b", re.I)
+CREATE_TABLE = re.compile(rb"CREATE (?:OR REPLACE )?TABLE (?:IF NOT EXISTS )?(" + NAME + rb")", re.I)
+CREATE_EVENT = re.compile(rb"CREATE (?:DEFINER\S+ )?EVENT (" + NAME + rb")", re.I)
+# MariaDB's dumps contain the values of generated columns, which the server computes again.
+GENERATED_VALUE_IGNORED = 1906
+NO_PRIMARY_KEY = 1173
+
+OBJECT_COUNT = """
+SELECT (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = %(name)s)
+     + (SELECT COUNT(*) FROM information_schema.routines WHERE routine_schema = %(name)s)
+"""
+
+
+def adapt(match):
+    """Removes a DEFINER clause, and replaces a collation of MySQL 8 by MariaDB's closest collation."""
+    if match["definer"]:
+        return b""
+    if match["collation"] == b"bin":
+        return b"utf8mb4_nopad_bin"
+    if match["collation"]:
+        return b"utf8mb4_uca1400_nopad_" + match["collation"]
+    return match[0]
+
+
+class Loader:
+    def __init__(self, connection):
+        self.connection = connection
+        self.source_database = None
+        # The rows of each table according to the dump's text.
+        self.expected = {}
+        self.subject = "the start of the dump"
+        execute(connection, "SET SESSION max_error_count = 65535")
+
+    def load(self, statement):
+        loading.require_space()
+        if counted := dump_reader.count_rows(statement):
+            self.insert(statement, *counted)
+            return
+
+        head = b" ".join(VERSION_MARKS.sub(b" ", statement[:1000]).split())
+        if database := SELECTS_DATABASE.match(head):
+            self.select_database(unquote(database[1]))
+        elif event := CREATE_EVENT.match(head):
+            raise Refusal(f"The dump has the event {unquote(event[1])}, and the service runs no events; dump with --skip-events")
+        elif table := CREATE_TABLE.match(head):
+            self.create_table(statement, unquote(table[1]))
+        elif SKIPPED.match(head):
+            return
+        elif ALLOWED.match(head):
+            self.subject = repr(head[:80].decode(errors="replace"))
+            execute(self.connection, ADAPTED.sub(adapt, statement))
+        else:
+            raise Refusal(f"The dump has a statement that mysqldump does not write: {head[:40].decode(errors='replace')!r}")
+
+    def select_database(self, name):
+        if self.source_database not in (None, name):
+            raise Refusal(f"The dump has the databases {self.source_database} and {name}; dump only one database")
+        self.source_database = name
+
+    def create_table(self, statement, table):
+        self.subject = f"table {table}"
+        engine = re.search(rb"\bENGINE\s*=\s*(\w+)", re.sub(QUOTED, b"", statement, flags=re.S), re.I)
+
+        # Old dumps create a MyISAM table as a placeholder for each view, inside a version comment.
+        if statement.startswith(b"/*!50001"):
+            return
+        if engine and engine[1].lower() != b"innodb":
+            raise Refusal(f"Table {table} uses the engine {engine[1].decode()}, which Galera does not replicate; convert the table to InnoDB")
+
+        execute(self.connection, ADAPTED.sub(adapt, statement))
+        self.expected.setdefault(table, 0)
+
+    def insert(self, statement, table, rows):
+        self.subject = f"table {table}"
+        self.expected[table] = self.expected.get(table, 0) + rows
+
+        # A dump turns strict mode off, so the server only warns when it changes a value.
+        execute(self.connection, "SET SESSION sql_notes = 1, note_verbosity = 'basic'")
+        execute(self.connection, statement)
+        warnings = self.connection.show_warnings()
+        for _level, code, message in warnings:
+            if code != GENERATED_VALUE_IGNORED:
+                raise Refusal(f"A value of table {table} cannot be stored unchanged: {message}")
+
+        if len(warnings) == 65535:
+            raise Refusal(f"An INSERT into table {table} is too large to check; dump with --net-buffer-length=16384")
+
+
+def load_dump():
+    """Loads standard input, and returns the number of rows that the dump has for each table."""
+    with loading.connect_as_owner() as connection:
+        loader = Loader(connection)
+        try:
+            for statement in dump_reader.statements(sys.stdin.buffer):
+                loader.load(statement)
+            execute(connection, "COMMIT")
+        except pymysql.MySQLError as error:
+            if error.args[0] == NO_PRIMARY_KEY:
+                raise Refusal(f"The {loader.subject} has no primary key, which Galera needs; add a primary key") from error
+            raise Refusal(f"The import failed at {loader.subject}: {error.args[-1]}") from error
+    return loader.expected
+
+
+def compare(expected):
+    """Counts the committed rows in a new session, and compares the counts with the dump's text."""
+    with loading.connect_as_owner() as connection:
+        kinds = dict(query(connection, "SHOW FULL TABLES"))
+        for table, rows in expected.items():
+            history = " FOR SYSTEM_TIME ALL" if is_versioned(connection, table) else ""
+            found = query(connection, f"SELECT COUNT(*) FROM {quote(table)}{history}")[0][0] if table in kinds else "no"
+            if found != rows:
+                raise Refusal(f"Table {table} has {found} rows after the import, but the dump has {rows} rows")
+
+
+def is_versioned(connection, table):
+    statement = "SELECT table_type FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s"
+    return query(connection, statement, (table,)) == (("SYSTEM VERSIONED",),)
+
+
+def is_empty():
+    with member.connect() as connection:
+        return query(connection, OBJECT_COUNT, {"name": DATABASE})[0][0] == 0
+
+
+def close_empty_database():
+    not_empty = Refusal("The database is not empty; an import needs a new service, or a database without tables and routines")
+    with member.connect() as connection:
+        unfinished = loading.unfinished_operation(connection)
+
+    if unfinished == "restore":
+        raise Refusal("A restore has not completed; run the restore again")
+    if not unfinished and not is_empty():
+        raise not_empty
+
+    database = loading.ClosedDatabase("import")
+
+    # An application may have created a table just before its session ended.
+    if not unfinished and not is_empty():
+        database.open()
+        raise not_empty
+
+    database.empty()
+    return database
+
+
+def main():
+    database = close_empty_database()
+    try:
+        expected = load_dump()
+        compare(expected)
+    except (Refusal, pymysql.MySQLError):
+        database.empty()
+        database.open()
+        raise
+
+    database.open()
+    for table, rows in sorted(expected.items()):
+        print(f"{table}: {rows} rows")
+    print(f"Imported {len(expected)} tables with {sum(expected.values())} rows; all row counts match the dump.")
+
+
+if __name__ == "__main__":
+    member.run(main)

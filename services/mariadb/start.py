@@ -1,0 +1,218 @@
+"""The member's command: recovers the volume, takes part in the election, and supervises the server.
+
+The command exits whenever the server has stopped, and the platform then restarts the member.
+"""
+
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+import time
+
+import pymysql
+
+import election
+import member
+import server
+import volume
+from member import INDEX, Refusal
+
+RESERVED_NAMES = {"mysql", "sys", "information_schema", "performance_schema", "dujiang_member"}
+# How long a server may be outside the primary component before it stops for an election.
+NON_PRIMARY_LIMIT_S = 15
+TICK_S = 0.25
+
+stop_requested = False
+
+
+def request_stop(_signal, _frame):
+    global stop_requested
+    stop_requested = True
+
+
+def publish(reason="", position=None, serving=False):
+    """Tells `status.py` the phase. While `serving` is true, `status.py` asks the server itself."""
+    member.write_json(member.PHASE_FILE, {"reason": reason, "position": position or {}, "serving": serving})
+
+
+def pause(seconds):
+    if stop_requested:
+        sys.exit(0)
+    time.sleep(seconds)
+
+
+def full_volume_reason():
+    return (
+        f"The volume is full: {member.free_mib()} MiB are free, and MariaDB needs {2 * member.reserve_mib()} MiB "
+        "to start. No data is lost; raise the size of the service's volume."
+    )
+
+
+def wait_until_able_to_start():
+    while member.DATABASE.lower() in RESERVED_NAMES:
+        publish(f"MariaDB has a system database named {member.DATABASE}; give the service another name.")
+        pause(1)
+
+    while member.free_mib() < 2 * member.reserve_mib():
+        publish(full_volume_reason())
+        pause(1)
+
+
+def elect(data):
+    ballot = election.Election(data)
+    while True:
+        decision = ballot.step(member.read_cluster())
+        if decision:
+            return decision
+
+        publish(ballot.reason, ballot.position())
+        pause(2 * TICK_S)
+
+
+def prepare_founding(term, data):
+    """Returns the new term's history, and the server's arguments."""
+    history = {"running": term, "parent": volume.record()["branch"], "base": data["seqno"]}
+    volume.update_record(promised=term, branch=term)
+    volume.write_grastate(data)
+    return history, ["--wsrep-new-cluster", f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
+
+
+def prepare_joining(peer, data):
+    """Returns the history of the peer's term, and the server's arguments."""
+    history = {field: peer[field] for field in ("running", "parent", "base")}
+    term = history["running"]
+    branch = volume.record()["branch"]
+    volume.remove(member.SOLO_FILE)
+
+    # Galera compares only sequence numbers. A member that went further than the founder in an
+    # earlier term has different transactions under the same numbers, and needs a full copy.
+    if data and branch != 0:
+        is_prefix = branch == history["parent"] and data["seqno"] <= history["base"]
+        if branch == term or is_prefix:
+            volume.update_record(promised=term, branch=term)
+            return history, [f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
+
+    volume.update_record(promised=term, branch=0)
+    volume.remove(volume.GRASTATE)
+    volume.remove(f"{server.DATA}/galera.cache")
+    os.makedirs(server.DATA, exist_ok=True)
+    return history, []
+
+
+def begin_term(connection, term):
+    """The founder's first write. No writer of an earlier term is left, so the lease is free."""
+    solo = os.path.exists(member.SOLO_FILE)
+    member.execute(
+        connection,
+        "UPDATE dujiang_member.lease SET term = %s, holder = %s, solo = %s, epoch = epoch + 1",
+        (term, INDEX if solo else None, solo),
+    )
+
+
+def supervise(process, history, is_founder):
+    """Watches the server. Returns the reason to stop the server, or None if the server has exited."""
+    term = history["running"]
+    serving = False
+    connection = None
+    last_primary = time.monotonic()
+    next_check = 0
+
+    while process.poll() is None:
+        time.sleep(TICK_S)
+        if stop_requested:
+            return "The member is stopping."
+        if member.free_mib() < member.reserve_mib():
+            return full_volume_reason()
+        if time.monotonic() < next_check:
+            continue
+
+        next_check = time.monotonic() + 1
+        if election.is_superseded(term, member.read_cluster()):
+            return "The other members have begun a later term."
+
+        try:
+            connection = connection or member.connect(timeout_s=2)
+            galera = member.galera_status(connection)
+            if not serving and galera["wsrep_local_state_comment"] == "Synced":
+                if is_founder:
+                    begin_term(connection, term)
+                volume.update_record(branch=term)
+                publish(position=history, serving=True)
+                serving = True
+        except pymysql.MySQLError:
+            # The server does not listen during an SST. Later, `status.py` reports a server that hangs.
+            connection = None
+            last_primary = time.monotonic()
+            continue
+
+        if galera["wsrep_cluster_status"] == "Primary":
+            last_primary = time.monotonic()
+        elif time.monotonic() - last_primary > NON_PRIMARY_LIMIT_S:
+            return "The member has lost contact with the majority."
+    return None
+
+
+def release_lease():
+    """Lets a peer take over at once. If this fails, the peer waits until the lease has expired."""
+    with open(member.LEASE_LOCK, "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            with member.connect(timeout_s=5) as connection:
+                member.end_sessions(connection)
+                member.execute(connection, "SET GLOBAL read_only = ON")
+                member.execute(connection, "UPDATE dujiang_member.lease SET holder = NULL WHERE holder = %s AND NOT solo", (INDEX,))
+        except pymysql.MySQLError as error:
+            member.log(f"The lease was not released: {error}")
+
+
+def stop(process, reason):
+    member.log(reason)
+    was_serving = member.read_json(member.PHASE_FILE, {})["serving"]
+    publish(reason)
+    if was_serving:
+        release_lease()
+
+    process.terminate()
+    try:
+        # A server that waits for a state transfer ignores SIGTERM. Every commit is durable, so SIGKILL is safe.
+        process.wait(40 if was_serving else 5)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+def main():
+    signal.signal(signal.SIGTERM, request_stop)
+    publish("The member is recovering its data.")
+    volume.clean()
+    wait_until_able_to_start()
+
+    publish("The member is recovering its data.")
+    data = volume.inspect()
+    action, subject = elect(data)
+    if action == "create":
+        publish("The member is creating the database.")
+        volume.create()
+        data = volume.inspect()
+        action, subject = elect(data)
+
+    if action == "found":
+        publish("The member is starting the cluster.", {"founds": subject})
+        history, arguments = prepare_founding(subject, data)
+    else:
+        publish("The member is joining the cluster and copying the data that it lacks.")
+        history, arguments = prepare_joining(subject, data)
+
+    member.log(f"Decided to {action} the cluster: {member.format_position(history)}")
+    options = server.cluster_options(history["running"])
+    process = subprocess.Popen([server.MARIADBD, options, *arguments], stdin=subprocess.DEVNULL, stdout=2)
+
+    reason = supervise(process, history, is_founder=action == "found")
+    if reason is None:
+        raise Refusal(f"mariadbd exited with code {process.returncode}")
+    stop(process, reason)
+
+
+if __name__ == "__main__":
+    member.run(main)

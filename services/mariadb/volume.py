@@ -1,0 +1,110 @@
+"""The data on this member's volume, while the server does not run."""
+
+import os
+import re
+import shutil
+
+import member
+import server
+from member import Refusal
+from server import DATA
+
+# promised: this member takes part in no lower term.
+# branch: the term whose history the data is a prefix of, or 0 if that term is unknown.
+# version: the MariaDB version that the system tables belong to.
+RECORD_FILE = "/volume/member.json"
+GRASTATE = f"{DATA}/grastate.dat"
+NO_UUID = "00000000-0000-0000-0000-000000000000"
+OFFLINE_SOCKET = "/tmp/offline.sock"
+
+
+def record():
+    return member.read_json(RECORD_FILE, {"promised": 0, "branch": 0, "version": None})
+
+
+def update_record(**changes):
+    member.write_json(RECORD_FILE, record() | changes, durable=True)
+
+
+def remove(path):
+    if os.path.isdir(path):
+        shutil.rmtree(path)
+    elif os.path.exists(path):
+        os.remove(path)
+
+
+def has_data():
+    return os.path.exists(f"{DATA}/ibdata1")
+
+
+def clean():
+    """Removes what an interrupted script or state snapshot transfer (SST) has left."""
+    remove(server.SCRATCH)
+
+    # An SST creates `.sst` before it deletes the old data, and removes `.sst` when the copy is complete.
+    if os.path.exists(f"{DATA}/.sst") or (os.path.exists(DATA) and not has_data()):
+        member.log("Discarding an incomplete copy of the data")
+        os.rename(DATA, server.SCRATCH)
+        remove(server.SCRATCH)
+
+
+def binary_version():
+    output = server.run_tool([server.MARIADBD, "--no-defaults", "--version"])
+    version = re.search(r"Ver (\d+\.\d+\.\d+)", output)[1]
+
+    wanted = os.environ["ENGINE_VERSION"]
+    if not version.startswith(wanted + "."):
+        raise Refusal(f"This host has MariaDB {version}, but the service needs {wanted}; install that version")
+    return version
+
+
+def create():
+    """Creates the data of a new service. The data directory appears only when it is complete."""
+    server.create(server.SCRATCH, OFFLINE_SOCKET)
+    member.write_json(member.SOLO_FILE, True, durable=True)
+    os.rename(server.SCRATCH, DATA)
+    member.sync_volume()
+
+
+def inspect():
+    """Runs crash recovery and, after a change of the binary, mariadb-upgrade.
+
+    Returns None for an empty volume. Otherwise returns Galera's `uuid` and `seqno`, and the `term`
+    and the lease's `holder` at that sequence number.
+    """
+    version = binary_version()
+    if not has_data():
+        update_record(version=version, branch=0)
+        return None
+
+    with server.standalone(DATA, OFFLINE_SOCKET) as connection:
+        if record()["version"] != version:
+            member.log(f"Upgrading the system tables to MariaDB {version}")
+            options = server.standalone_options(DATA, OFFLINE_SOCKET)
+            server.run_tool(["mariadb-upgrade", options, "--force", "--upgrade-system-tables"])
+            update_record(version=version)
+        [(term, holder)] = member.query(connection, "SELECT term, holder FROM dujiang_member.lease")
+
+    output = server.run_tool([server.MARIADBD, server.cluster_options(term), "--wsrep-recover"])
+    position = re.search(r"Recovered position: ([0-9a-f-]{36}):(-?\d+)", output)
+    if not position:
+        member.log(output)
+        raise Refusal("mariadbd did not report its position; see the member's log")
+
+    # Galera erases the UUID during a schema change and after a failure to apply a transaction.
+    # The position then does not describe the data exactly.
+    if not os.path.exists(GRASTATE) or NO_UUID in read_grastate():
+        update_record(branch=0)
+
+    return {"uuid": position[1], "seqno": int(position[2]), "term": term, "holder": holder}
+
+
+def read_grastate():
+    with open(GRASTATE) as file:
+        return file.read()
+
+
+def write_grastate(data):
+    """Tells Galera the recovered position, and allows a bootstrap from that position."""
+    with open(GRASTATE, "w") as file:
+        file.write(f"version: 2.1\nuuid: {data['uuid']}\nseqno: {data['seqno']}\nsafe_to_bootstrap: 1\n")
