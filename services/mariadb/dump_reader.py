@@ -8,12 +8,13 @@ import re
 from member import Refusal
 
 MAX_STATEMENT_BYTES = 64 << 20
-STRING = rb"'(?:[^'\\]++|\\.)*+'|\"(?:[^\"\\]++|\\.)*+\""
+# Repeated groups are written `(?>(?:...)*)`, because `(?:...)*+` gives wrong matches before Python 3.11.5.
+STRING = rb"'(?>(?:[^'\\]++|\\.)*)'|\"(?>(?:[^\"\\]++|\\.)*)\""
 QUOTED = STRING + rb"|`[^`]*+`"
 NAME = rb"(?:`(?:[^`]|``)+`|[\w$]+)"
 # `/*!` and `/*M!` begin code that depends on the server's version, and not a comment.
 COMMENT = rb"--(?=\s)[^\n]*+|\#[^\n]*+|/\*(?!M?!).*?\*/"
-LEADING_COMMENTS = re.compile(rb"(?:\s++|/\*M?!999999.*?\*/|" + COMMENT + rb")*+", re.S)
+LEADING_COMMENTS = re.compile(rb"(?>(?:\s++|/\*M?!999999.*?\*/|" + COMMENT + rb")*)", re.S)
 DELIMITER = re.compile(rb"DELIMITER[ \t]+(\S+)\s*\Z", re.I)
 INSERT = re.compile(
     rb"(?:INSERT|REPLACE)\s+(?:DELAYED\s+)?(?:IGNORE\s+)?INTO\s+(" + NAME + rb")\s*(?:\((?:`[^`]*`|[^`)])*\)\s*)?VALUES", re.I
@@ -33,7 +34,7 @@ def scanner(delimiter):
     end = re.escape(delimiter)
     plain = rb"[^'\"`#/\-" + re.escape(delimiter[:1]) + rb"]++"
     other = rb"(?!/\*(?!M?!))[^'\"`]"
-    return re.compile(rb"(?:(?!" + end + rb")(?:" + b"|".join([plain, QUOTED, COMMENT, other]) + rb"))*+", re.S)
+    return re.compile(rb"(?:(?!" + end + rb")(?:" + b"|".join([plain, QUOTED, COMMENT, other]) + rb"))*", re.S)
 
 
 def statements(stream):

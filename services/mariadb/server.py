@@ -53,6 +53,8 @@ innodb_autoinc_lock_mode=2
 innodb_force_primary_key=1
 # wsrep_mode alone allows CREATE TABLE ... ENGINE=MyISAM AS SELECT, which stays on one member.
 enforce_storage_engine=InnoDB
+# Neither setting checks PARTITION ... ENGINE=MyISAM.
+skip_partition
 binlog_format=ROW
 wsrep_on=ON
 wsrep_provider={provider}
