@@ -68,6 +68,11 @@ impl ApplicationKey {
         Secret(HEXLOWER.encode(&self.derive("bucket").as_ref()[..20]))
     }
 
+    /// Derives, from the secret of a clustered application, the password of the caller with this UID, in hexadecimal.
+    pub fn account_password(&self, caller_uid: &str) -> String {
+        HEXLOWER.encode(&self.derive(&format!("account/{caller_uid}")).as_ref()[..16])
+    }
+
     /// The key that signs the messages between the application's units, in hexadecimal.
     pub fn message_key(&self) -> Secret {
         Secret(HEXLOWER.encode(self.derive("messages").as_ref()))

@@ -12,7 +12,8 @@ pub struct DiskSpace {
     pub available_bytes: u64,
     /// The number of free inodes. Zero on a file system that allocates inodes on demand.
     pub available_inodes: u64,
-    total_bytes: u64,
+    /// The size of the file system in bytes.
+    pub total_bytes: u64,
 }
 
 impl DiskSpace {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -145,6 +145,22 @@ pub fn check_routes(new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> Api
     Ok(())
 }
 
+/// Refuses to run a user's code in an application that the platform derives from a service. That code could read the
+/// service's administrative secret.
+pub fn check_not_service(application: &Application) -> ApiResult<()> {
+    if application.spec.service_generation.is_none() {
+        return Ok(());
+    }
+
+    Err(ApiError::new(
+        Code::Rejected,
+        format!(
+            "{} is a service, and runs only the code of its class; use an application that declares it in `uses`",
+            application.name()
+        ),
+    ))
+}
+
 /// Refuses an application that newly declares a bucket or a volume while the platform has no object store. Also refuses
 /// the deletion of a bucket or a volume that its application still declares.
 fn check_storage<K: BucketBacked>(
@@ -200,6 +216,8 @@ fn check_platform_support(
         [
             spec.volume.is_some(),
             spec.template().needs_lease(),
+            spec.members.is_some(),
+            !spec.uses.is_empty(),
             spec.database_options.ctype.is_some(),
         ]
     };
@@ -209,7 +227,7 @@ fn check_platform_support(
     if cluster.is_platform_upgrading() && changes.any(|(is_used, was_used)| is_used && !was_used) {
         return Err(ApiError::new(
             Code::Rejected,
-            "a singleton, a volume or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
+            "a singleton, a volume, a service or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
         ));
     }
     Ok(())

@@ -22,7 +22,7 @@ use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use serde_json::from_value;
 
-use crate::admission::check_command;
+use crate::admission::{check_command, check_not_service};
 use crate::commands::{Command, STEP_TIMEOUT_S, require_active};
 use crate::keys::ApplicationCredentials;
 
@@ -72,6 +72,7 @@ impl Workflow for ExecWorkflow {
         }
 
         let application = require_active(&ctx.cluster, &params.application).await?;
+        check_not_service(&application)?;
         let name = application.name();
         if application.spec.sdk {
             return Err(rejected(format!(

@@ -19,6 +19,7 @@ use dujiang_pki::{SpiffeId, credential_name};
 use dujiang_service::routes;
 use dujiang_types::{AppId, Code};
 
+use crate::admission::check_not_service;
 use crate::admission::zones;
 use crate::keys::ApplicationCredentials;
 
@@ -56,6 +57,8 @@ async fn bind(
             .iter()
             .filter(|(_, unit)| unit.spec.application.as_str() == name)
     };
+
+    check_not_service(&stored)?;
 
     // The cache that deployed instances use is at the unit's home.
     let home = units().find_map(|(_, unit)| unit.status.host_in(&unit.status.home));
@@ -122,6 +125,8 @@ async fn bind(
             s3_gateways: dujiang_hosts::s3_gateways(&cache, stored.id(), &host.spec.dc)
                 .unwrap_or_default(),
             jobs: Vec::new(),
+            members: None,
+            uses: stored.status.bindings.clone(),
         },
     }))
 }

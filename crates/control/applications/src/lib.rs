@@ -15,7 +15,8 @@ mod rollout;
 mod scheduler;
 
 pub use admission::{
-    Privilege, check_privileges, check_routes, encrypt_values, required_privileges,
+    Privilege, check_not_service, check_privileges, check_routes, encrypt_values,
+    required_privileges,
 };
 use dujiang_control_core::Extensions;
 use dujiang_control_core::controller::Settings;

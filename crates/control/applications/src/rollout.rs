@@ -23,7 +23,10 @@ use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+
+/// How long a rolling update waits while no member can commit, before it also restarts the members that are not ready.
+const STALL_MIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// What one host last reported about an application's instances, and whether the host's gateway has the current routing
 /// table.
@@ -98,7 +101,20 @@ pub(crate) fn advance(
         .data_centers
         .iter_mut()
         .filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
-    let progress = if candidate.is_some()
+    let progress = if spec.members.is_some() {
+        let progress = rollout.replace_members(&mut status.data_centers);
+        if let Some(canary) = &mut status.canary {
+            canary.is_ready = progress.is_none();
+        }
+        progress.or_else(|| {
+            candidate.map(|candidate| {
+                (
+                    ConditionStatus::Unknown,
+                    format!("revision {candidate} runs as a canary"),
+                )
+            })
+        })
+    } else if candidate.is_some()
         && let Some(canary) = status.canary.as_mut()
     {
         let pending: Vec<_> = reporting
@@ -210,6 +226,8 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
         flows: application.status.flows.clone(),
         // The lease must end before the singletons start again.
         singleton: application.status.singleton.clone(),
+        // The members must return to their volumes.
+        members: application.status.members.clone(),
         conditions: vec![Condition {
             kind: UPDATED.to_owned(),
             status: ConditionStatus::False,
@@ -325,6 +343,77 @@ impl Rollout<'_> {
         }
     }
 
+    /// Advances the rolling update of an application's members, each of which restarts in place. Returns the status and
+    /// reason for the application's condition, or `None` if all reporting members run the revision and have caught up.
+    ///
+    /// A member stops only while all others have caught up, unless stopping the member cannot make matters worse: the
+    /// cluster has never started, the member has crashed, or no member has served for a while, as with full volumes.
+    fn replace_members(
+        &self,
+        states: &mut BTreeMap<DcId, DataCenterInstances>,
+    ) -> Option<(ConditionStatus, String)> {
+        let report = |dc: &DcId| {
+            let set = states.get(dc)?.serving;
+            let report = self.all_hosts.get(dc)?.first()?.instances.get(&set.first)?;
+            (report.revision == set.revision).then_some(report)
+        };
+        let health = |dc: &DcId| Some(&report(dc)?.member.as_ref()?.health);
+        let can_commit = |dc: &DcId| health(dc).is_some_and(|health| health.ready);
+        let lagging_other = |own: &DcId| {
+            states
+                .keys()
+                .find(|dc| *dc != own && !report(dc).is_some_and(|report| report.ready))
+        };
+
+        let status = &self.application.status;
+        let is_new = !status
+            .members
+            .as_ref()
+            .is_some_and(|set| set.is_initialized);
+        let is_stalled = !states.keys().any(can_commit)
+            && self
+                .previous
+                .is_some_and(|condition| condition.since + STALL_MIN < self.now);
+        let may_stop = |dc: &DcId| {
+            let has_crashed =
+                report(dc).is_some_and(|report| report.failure.is_some()) && !can_commit(dc);
+            is_new
+                || has_crashed
+                || lagging_other(dc).is_none()
+                || is_stalled && health(dc).is_some()
+        };
+
+        let outdated = || {
+            states
+                .iter()
+                .filter(|(_, state)| state.serving.revision != self.revision)
+                .map(|(dc, _)| dc)
+        };
+        // The writer restarts last, so that applications see only one change of the writer.
+        let next = outdated()
+            .filter(|dc| may_stop(dc))
+            .min_by_key(|dc| health(dc).is_some_and(|health| health.writer));
+        if let Some(dc) = next.cloned() {
+            states.get_mut(&dc)?.serving.revision = self.revision;
+            return Some((
+                ConditionStatus::Unknown,
+                format!("replacing the instances in {dc}"),
+            ));
+        }
+
+        let starting = states
+            .iter()
+            .filter(|(_, state)| state.serving.revision == self.revision)
+            .find_map(|(dc, state)| self.not_ready(dc, state.serving, self.all_hosts.get(dc)?));
+        starting.or_else(|| {
+            let lagging = lagging_other(outdated().next()?)?;
+            Some((
+                ConditionStatus::Unknown,
+                format!("the update waits until the member in {lagging} has caught up"),
+            ))
+        })
+    }
+
     /// Describes the host that `set` lacks for its singletons or its volume. Without that host, the set has no instance
     /// that could fail, and would count as ready.
     fn missing_host(&self, set: InstanceSet) -> Option<String> {
@@ -352,6 +441,19 @@ impl Rollout<'_> {
         set: InstanceSet,
         hosts: &[HostState],
     ) -> Option<(ConditionStatus, String)> {
+        let status = &self.application.status;
+        let mut used = status
+            .template(set.revision)
+            .into_iter()
+            .flat_map(|template| template.uses.keys());
+        if let Some((name, cause)) = used.find_map(|name| status.binding_errors.get_key_value(name))
+        {
+            return Some((
+                ConditionStatus::False,
+                format!("revision {} cannot use {name}: {cause}", set.revision),
+            ));
+        }
+
         if let Some(missing) = self.missing_host(set) {
             return Some((
                 ConditionStatus::Unknown,
@@ -523,6 +625,7 @@ mod tests {
                         isolation: None,
                         database_clients: None,
                         written_files: Vec::new(),
+                        member: None,
                         waiting: false,
                         failure: (self.command(set) == "crash")
                             .then(|| format!("exited at {}", self.now)),

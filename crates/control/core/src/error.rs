@@ -59,6 +59,11 @@ impl ApiError {
         }
     }
 
+    /// Whether the same request may succeed when it is repeated: after a server error or a concurrent write.
+    pub fn is_transient(&self) -> bool {
+        self.0.status >= 500 || self.0.code == Code::RevisionConflict
+    }
+
     fn of_read(error: &dujiang_store::Error) -> Self {
         use dujiang_store::Error as E;
         match error {

@@ -18,6 +18,7 @@ use axum::response::{IntoResponse as _, Response};
 use dujiang_access::Action;
 use dujiang_api::operation::{OperationSpec, OperationState, Params as _};
 use dujiang_assignment::Work;
+use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
@@ -43,10 +44,10 @@ enum HostEnd {
     Export(Sender<Bytes>),
 }
 
-/// The dump relays that wait for their host to connect. The key is the unit's id, and the value is the operation's id
-/// with the host's end of the relay.
+/// The dump relays that wait for their host to connect. The key is the operation's id. An entry is dropped after its
+/// operation has finished.
 #[derive(Clone, Default)]
-pub(crate) struct DumpRelays(Arc<Mutex<BTreeMap<String, (String, HostEnd)>>>);
+pub(crate) struct DumpRelays(Arc<Mutex<BTreeMap<String, HostEnd>>>);
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(
@@ -59,23 +60,20 @@ pub(crate) fn routes(routes: &mut Routes) {
     );
 }
 
-/// Registers the channel through which a unit's dump will be relayed, so that the unit's host can connect to `end`.
-/// Fails unless the import or export operation `id` is running on that unit and the caller is its requester.
+/// Registers the channel through which a dump will be relayed, so that a host can connect to `end`.
+/// Fails unless the operation `id` of the type `kind` is running on `target`, and the caller is its requester.
 async fn open(
     cluster: &Cluster,
     caller: &Caller,
-    unit: String,
+    kind: &str,
+    target: &str,
     id: String,
     end: HostEnd,
 ) -> ApiResult<()> {
-    let kind = match end {
-        HostEnd::Import(_) => ImportDump::TYPE,
-        HostEnd::Export(_) => ExportDatabase::TYPE,
-    };
     let cache = cluster.cache.linearizable().await?;
     let operation = cache
         .get::<OperationSpec>(&id)
-        .filter(|operation| operation.spec.kind == kind && operation.spec.target.name == unit)
+        .filter(|operation| operation.spec.kind == kind && operation.spec.target.name == target)
         .ok_or_else(|| ApiError::not_found("Operation", &id))?;
 
     if !caller.is_requester_of(cluster, operation) {
@@ -87,13 +85,13 @@ async fn open(
     }
 
     let mut relays = lock(&cluster.extension::<DumpRelays>().0);
-    relays.retain(|_, (other, _)| {
+    relays.retain(|other, _| {
         let current = cluster.unguarded_snapshot();
         current
             .get::<OperationSpec>(other)
             .is_some_and(|other| !other.status.state.is_finished())
     });
-    relays.insert(unit, (id, end));
+    relays.insert(id, end);
     Ok(())
 }
 
@@ -101,15 +99,51 @@ async fn open(
 /// this server.
 async fn take(cluster: &Cluster, host: &HostId, id: &str) -> ApiResult<Option<HostEnd>> {
     let cache = cluster.cache.linearizable().await?;
-    let Some(Work::Dump(task)) = assigned_work(&cache, host, id) else {
+    let operation = match assigned_work(&cache, host, id) {
+        Some(Work::Dump(task)) => Some(task.operation),
+        Some(Work::Member(task)) => match task.action {
+            MemberAction::Import { operation, .. } => Some(operation),
+            _ => None,
+        },
+        _ => None,
+    };
+    let Some(operation) = operation else {
         let detail = format!("{id} is not in the assignment of {host}");
         return Err(ApiError::new(Code::Forbidden, detail));
     };
 
-    let relay = lock(&cluster.extension::<DumpRelays>().0).remove(task.unit.as_str());
-    Ok(relay
-        .filter(|(operation, _)| operation == task.operation.as_str())
-        .map(|(_, end)| end))
+    Ok(lock(&cluster.extension::<DumpRelays>().0).remove(operation.as_str()))
+}
+
+/// Relays `body` to the host that imports it for the caller's running operation `id`, which has the type `kind` and acts
+/// on the resource with the id `target`.
+///
+/// # Errors
+/// 404 if there is no such operation, 403 for another user's operation, and 409 unless the operation is running.
+pub async fn upload(
+    cluster: &Cluster,
+    caller: &Caller,
+    kind: &str,
+    target: &str,
+    id: String,
+    body: Body,
+) -> ApiResult<StatusCode> {
+    let (sender, receiver) = channel(FRAMES_MAX);
+    open(cluster, caller, kind, target, id, HostEnd::Import(receiver)).await?;
+    forward(body, sender).await
+}
+
+/// Fails with 400 unless the parameter `sha256` of an import is a SHA-256 in hexadecimal.
+pub fn check_digest(sha256: &str) -> ApiResult<()> {
+    const SHA256_DIGITS: usize = 64;
+
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if sha256.len() != SHA256_DIGITS || !sha256.bytes().all(is_digit) {
+        return Err(ApiError::invalid(format!(
+            "params.sha256: must be {SHA256_DIGITS} lowercase hexadecimal digits"
+        )));
+    }
+    Ok(())
 }
 
 fn not_connected() -> ApiError {
@@ -158,9 +192,7 @@ async fn upload_dump(
     Path((name, id)): Path<(String, String)>,
     body: Body,
 ) -> ApiResult<StatusCode> {
-    let (sender, receiver) = channel(FRAMES_MAX);
-    open(&cluster, &caller, name, id, HostEnd::Import(receiver)).await?;
-    forward(body, sender).await
+    upload(&cluster, &caller, ImportDump::TYPE, &name, id, body).await
 }
 
 /// Downloads the dump of the caller's running `export-database` operation. The download is complete if its SHA-256
@@ -174,7 +206,15 @@ async fn download_dump(
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<Response> {
     let (sender, receiver) = channel(FRAMES_MAX);
-    open(&cluster, &caller, name, id, HostEnd::Export(sender)).await?;
+    open(
+        &cluster,
+        &caller,
+        ExportDatabase::TYPE,
+        &name,
+        id,
+        HostEnd::Export(sender),
+    )
+    .await?;
     Ok(respond(receiver))
 }
 

@@ -158,6 +158,9 @@ impl Catalog {
         if let Work::Volume(task) = &mut work {
             task.passwords = self.keys.volume_backup_passwords(&task.volume_uid);
         }
+        if let Work::Member(task) = &mut work {
+            task.passwords = self.keys.volume_backup_passwords(&task.uid);
+        }
 
         if let Work::Database { command, .. } = &mut work
             && let Some(source) = command.source_mut()
@@ -492,6 +495,8 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
                 reason: None,
                 ..singleton
             }),
+            members: status.members.clone(),
+            bindings: status.bindings.clone(),
             data_centers: status.data_centers.clone(),
             placement: own.into_iter().collect(),
             flows: ApplicationFlows {

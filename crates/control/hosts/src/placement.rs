@@ -11,6 +11,7 @@ use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_assignment::member_placement::place_members;
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::{ResourceCache, Transaction};
@@ -144,9 +145,18 @@ async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
         leaving,
         errors,
     } = plan(cluster, &cache, application, None);
-    let error = (!errors.is_empty()).then(|| join(errors.values()));
 
-    if placement != status.placement || error != status.placement_error {
+    let address_of = |host: &HostId, port| Some(cache.hosts.get(host)?.spec.socket(port));
+    let neighbors = cache.list_in::<ApplicationSpec>(application.scope());
+    let members = place_members(application, &placement, neighbors, &address_of);
+    let error = match &members {
+        Err(cause) => Some(cause.to_string()),
+        Ok(_) => (!errors.is_empty()).then(|| join(errors.values())),
+    };
+    let members = members.unwrap_or_default();
+
+    if placement != status.placement || error != status.placement_error || members != status.members
+    {
         // Reading a new host makes the commit conflict with a drain of it that has begun meanwhile.
         for host in placement
             .keys()
@@ -162,6 +172,7 @@ async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
             .endpoints
             .retain(|endpoint| placement.contains_key(&endpoint.host));
         application.status.placement = placement;
+        application.status.members = members;
         application.status.placement_error = error;
         cluster.save(application).await?;
     }
@@ -260,6 +271,11 @@ pub fn check_drain(
     application: &Application,
     host: &HostId,
 ) -> Result<(), PlacementError> {
+    let set = application.status.members.as_ref();
+    if set.is_some_and(|set| set.routes.index_on(host).is_some()) {
+        return Err(PlacementError::MemberHasVolume);
+    }
+
     // Instances beside a replica move with that replica.
     let Some(own) = application
         .status

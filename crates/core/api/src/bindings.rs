@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cache::CacheRoute;
+use crate::member_set::{MemberSetStatus, ServiceBinding};
 use crate::protocol::Certificate;
 use crate::workload::JobSpec;
 
@@ -65,6 +66,12 @@ pub struct Bindings {
     pub s3_gateways: Vec<SocketAddr>,
     /// The application's scheduled jobs.
     pub jobs: Vec<JobSpec>,
+    /// The application's own members, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetStatus>,
+    /// The services that the application uses, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub uses: BTreeMap<String, ServiceBinding>,
 }
 
 /// Response to `POST /v1/applications/{name}/bindings`: what `dujiang app run` needs to act as an instance.

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 
 use crate::Condition;
 use crate::canary::Canary;
+use crate::member_set::{MemberSetSpec, MemberSetStatus, ServiceBinding};
 use crate::process::{GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB};
 use crate::singleton::SingletonStatus;
 use crate::workload::{BucketSpec, ReplicatedVolumeSpec};
@@ -68,6 +69,12 @@ pub struct InstanceTemplate {
     /// Whether the command runs once in the whole platform.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub singleton: bool,
+    /// The ports, scripts and volume of the members, if the command runs as one member in each data center.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetSpec>,
+    /// The services that the instances use, each with its class.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub uses: BTreeMap<String, Option<String>>,
     /// Seconds that a new instance has to become ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_timeout_s: Option<u32>,
@@ -114,6 +121,7 @@ impl InstanceTemplate {
             metrics: None,
             processes: BTreeMap::new(),
             singleton: false,
+            members: None,
             ..self.clone()
         }
     }
@@ -212,7 +220,7 @@ pub struct InstancePlacement {
     /// Whether the host can mount the application's volume, because the host belongs to the object store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_mount: bool,
-    /// The port of the application's cache. The port is reserved even if the application has no cache.
+    /// The port of the application's cache or of its member. The port is reserved even if the application has neither.
     pub cache_port: u16,
     /// The ports of the web instances on this host. Each instance has two consecutive entries, so that two revisions
     /// can run side by side.
@@ -271,6 +279,15 @@ pub struct ApplicationStatus {
     /// Which host runs the application's singletons. Absent if the application has never had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub singleton: Option<SingletonStatus>,
+    /// Where the application's members run, and which applications use them. Absent without members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetStatus>,
+    /// How the application reaches the services that it uses, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub bindings: BTreeMap<String, ServiceBinding>,
+    /// For each service that the application cannot use, the reason and the remedy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub binding_errors: BTreeMap<String, String>,
     /// By scheduled process, when its last run was started, or else when its schedule took effect.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
@@ -378,6 +395,36 @@ impl ApplicationStatus {
 
         (volume.is_none() || self.mounts_on(host))
             && (!self.is_singleton(set, process) || self.singleton_host() == Some(host))
+    }
+
+    /// Gives the member with this index an empty volume, on a host that the placement chooses again.
+    pub fn replace_member(&mut self, index: usize) {
+        let set = self.members.as_mut();
+        let Some(member) = set.and_then(|set| set.routes.members.get_mut(index)) else {
+            return;
+        };
+
+        member.volume += 1;
+        member.address = None;
+        if let Some(host) = member.host.take() {
+            self.placement.remove(&host);
+        }
+    }
+
+    /// The host with the volume of the member in `dc`; `None` until a host has been chosen.
+    pub fn member_host(&self, dc: &DcId) -> Option<&HostId> {
+        let mut members = self.members.as_ref()?.routes.members.iter();
+        members.find(|member| member.dc == *dc)?.host.as_ref()
+    }
+
+    /// Whether each service that `template` uses has created the application's account.
+    pub fn has_accounts(&self, template: &InstanceTemplate) -> bool {
+        let has_account = |name| {
+            self.bindings
+                .get(name)
+                .is_some_and(|binding| binding.has_account)
+        };
+        template.uses.keys().all(has_account)
     }
 
     /// Whether any revision of the application runs on Kubernetes.

@@ -20,6 +20,7 @@ pub use crate::network::Network;
 use dujiang_types::{AppId, DcId, HostId, RegionId};
 
 use crate::Resource;
+use crate::member_set::MemberSetSpec;
 use crate::process::{ProcessSpec, WEB};
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
@@ -222,6 +223,17 @@ pub struct ApplicationSpec {
     /// Whether the web process runs once in the whole platform, instead of on each host. Not with the SDK.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub singleton: bool,
+    /// Runs the command as one member in each data center, with a stable address and a local volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetSpec>,
+    /// The services of this environment that the application uses, each with its class. A missing service is created.
+    /// Without a class, the name is an application with members. Not with the SDK.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub uses: BTreeMap<String, Option<String>>,
+    /// The generation of the `Service` with the same name, from which the platform has derived this spec. Only the
+    /// platform can set this field, or change such an application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_generation: Option<u64>,
     /// Seconds that a new instance has to become ready; 60 by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_timeout_s: Option<u32>,
@@ -401,6 +413,15 @@ impl Application {
             .max_by_key(|volume| volume.quota_mib)
     }
 
+    /// The services that the spec, a running revision or a canary uses, each with its class.
+    pub fn declared_uses(&self) -> BTreeMap<&String, &Option<String>> {
+        let revisions = self.status.revisions.iter();
+        revisions
+            .flat_map(|revision| &revision.template.uses)
+            .chain(&self.spec.uses)
+            .collect()
+    }
+
     /// Whether `host` runs the application's instances, and may therefore have the application's keys, secrets and
     /// releases.
     pub fn runs_on(&self, host: &HostId) -> bool {
@@ -456,6 +477,15 @@ impl ApplicationSpec {
         self.total_instance_count(hosts) + scheduled.count() as u64
     }
 
+    /// The size in MiB of the local volumes of all members together; 0 without members.
+    pub fn member_storage_mib(&self) -> u64 {
+        let volume_mib = self
+            .members
+            .as_ref()
+            .map_or(0, |members| members.volume_mib);
+        u64::from(volume_mib) * self.data_centers.len() as u64
+    }
+
     /// Whether the application has a cache that is persistent and replicated.
     pub fn has_durable_cache(&self) -> bool {
         self.cache.is_some_and(|cache| cache.durable)
@@ -488,6 +518,8 @@ impl ApplicationSpec {
             bucket: self.bucket,
             volume: self.volume,
             singleton: self.singleton,
+            members: self.members.clone(),
+            uses: self.uses.clone(),
             start_timeout_s: self.start_timeout_s,
             command,
             image,

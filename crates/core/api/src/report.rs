@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
+use crate::member_set::MemberReport;
 use crate::unit::{LossHistory, SyncSet, UnverifiedInterval};
 
 /// One agent's view of one unit's replica in its data center.
@@ -188,6 +189,9 @@ pub struct InstanceReport {
     /// Up to three files that the program has written into its working directory, which its next restart discards.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub written_files: Vec<String>,
+    /// What the sidecar of a member has answered to the last probe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<Box<MemberReport>>,
 }
 
 impl InstanceReport {
@@ -207,6 +211,7 @@ impl InstanceReport {
             isolation: None,
             database_clients: None,
             written_files: Vec::new(),
+            member: None,
         }
     }
 }
@@ -226,6 +231,8 @@ pub enum Dependency {
     Bucket,
     /// The instance waits until the host has mounted its application's volume.
     Volume,
+    /// The instance waits until each service that it uses has created the application's account.
+    Service,
     /// The singleton waits until the host holds its application's singleton lease.
     Lease,
     /// The singleton stays stopped while another revision of the same process runs.
@@ -250,6 +257,7 @@ impl Dependency {
             Self::Cache => "its cache",
             Self::Bucket => "its bucket",
             Self::Volume => "its volume",
+            Self::Service => "its services",
             Self::Lease => "the singleton lease",
             Self::OtherRevision => "the other revision of the singleton",
             Self::Release => "its release",

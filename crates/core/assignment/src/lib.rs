@@ -7,6 +7,8 @@
 mod assignment;
 pub mod cache_failover;
 mod derived;
+pub mod member_placement;
+pub mod member_task;
 pub mod placement;
 mod receiver;
 pub mod singleton_failover;

@@ -98,6 +98,19 @@ pub enum PlacementError {
         "no host in {0} has free capacity; an operator can add a host, or raise a host's spec.capacity"
     )]
     NoCapacity(DcId),
+    /// The host has the volume of a member, which only a replacement of the member gives up.
+    #[error(
+        "the host has the volume of a member; cordon the host, and run `dujiang service replace-member`"
+    )]
+    MemberHasVolume,
+    /// The host with the volume of the member in this data center no longer belongs to the platform.
+    #[error("the host of the member in {0} was removed; run `dujiang service replace-member`")]
+    MemberHostRemoved(DcId),
+    /// Every range of member addresses in the environment is in use.
+    #[error(
+        "the environment has 256 applications with members; delete one, or use another environment"
+    )]
+    NoSubnet,
 }
 
 /// The hosts and ports on which an application's instances should run next, with the data centers in which they could
@@ -164,6 +177,10 @@ impl Planner<'_> {
             .iter()
             .filter(|candidate| candidate.host.spec.dc == *dc)
             .collect();
+        if self.application.spec.members.is_some() {
+            return self.plan_member(dc, &local, plan);
+        }
+
         let (chosen, error) = self.choose(dc, &local);
         if let Some(error) = error {
             plan.errors.insert(dc.clone(), error);
@@ -199,6 +216,31 @@ impl Planner<'_> {
                 plan.placement.insert(candidate.id.clone(), placement);
                 plan.leaving.insert(candidate.id.clone());
             }
+        }
+    }
+
+    /// Places the member in `dc`. A member stays on the host that has its volume, whatever the state of that host.
+    fn plan_member(&self, dc: &DcId, local: &[&Candidate], plan: &mut Plan) {
+        let candidate = if let Some(host) = self.application.status.member_host(dc) {
+            let own = local.iter().copied().find(|candidate| candidate.id == host);
+            own.ok_or_else(|| PlacementError::MemberHostRemoved(dc.clone()))
+        } else {
+            let (chosen, error) = self.choose(dc, local);
+            chosen
+                .first()
+                .copied()
+                .ok_or_else(|| error.unwrap_or_else(|| PlacementError::NoCapacity(dc.clone())))
+        };
+
+        let placed = candidate.and_then(|candidate| {
+            let placement = self
+                .allocate(candidate)
+                .ok_or_else(|| PlacementError::NoCapacity(dc.clone()))?;
+            Ok((candidate.id.clone(), placement))
+        });
+        match placed {
+            Ok(entry) => plan.placement.extend([entry]),
+            Err(error) => plan.errors.extend([(dc.clone(), error)]),
         }
     }
 

@@ -23,6 +23,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::member_task::MemberTask;
 use crate::storage::StorageReport;
 use crate::volume_task::VolumeTask;
 
@@ -59,6 +60,8 @@ pub enum Work {
     Dump(DumpTask),
     /// Backs up or restores a volume.
     Volume(Box<VolumeTask>),
+    /// Backs up, restores or loads the data of a service.
+    Member(Box<MemberTask>),
     /// Runs a command with an application's bindings. Both its progress and its result are a `CommandOutput`.
     Command(Box<CommandRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
@@ -102,6 +105,7 @@ impl Work {
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
             Self::Command(_)
             | Self::Volume(_)
+            | Self::Member(_)
             | Self::Preflight(_)
             | Self::Fault(_)
             | Self::RepairMember => false,

@@ -279,7 +279,7 @@ impl Inventory {
     pub fn used(&self, scope: &Scope) -> Allocation {
         let mut cpu_millis = 0_u64;
         let mut memory_mib = 0;
-        let mut database_mib = 0;
+        let mut storage_mib = 0;
 
         for application in self.applications_in(scope) {
             let spec = &application.spec;
@@ -289,7 +289,7 @@ impl Inventory {
 
             memory_mib += processes * u64::from(spec.memory_mib.unwrap_or_default());
             memory_mib += self.cache_mib(application);
-            database_mib += self.database_storage_mib(application);
+            storage_mib += self.database_storage_mib(application) + spec.member_storage_mib();
         }
 
         let databases = self.database_count(scope);
@@ -313,7 +313,7 @@ impl Inventory {
             .chain([Allocation {
                 cpu: cpu_millis.div_ceil(1_000),
                 memory_mib,
-                storage_gib: database_mib.div_ceil(1_024),
+                storage_gib: storage_mib.div_ceil(1_024),
                 databases,
                 networks: within(&self.networks, scope).count() as u64,
                 floating_addresses: within(&self.floating_addresses, scope).count() as u64,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::member_set::MemberSetSpec;
 use dujiang_api::platform::RouteRule;
 use dujiang_api::process::WEB;
 use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
@@ -84,6 +85,9 @@ pub struct Project {
     volume: Option<ReplicatedVolumeSpec>,
     #[serde(default)]
     singleton: bool,
+    members: Option<MemberSetSpec>,
+    #[serde(default)]
+    uses: BTreeMap<String, Option<String>>,
     start_timeout_s: Option<u32>,
     #[serde(default)]
     pub services: Vec<AppId>,
@@ -243,6 +247,8 @@ impl Project {
             bucket: self.bucket,
             volume: self.volume,
             singleton: self.singleton,
+            members: self.members.clone(),
+            uses: self.uses.clone(),
             start_timeout_s: self.start_timeout_s,
             command: self.command.0.first().cloned().unwrap_or_default(),
             image: self.image.clone(),
@@ -282,6 +288,7 @@ impl Project {
         let mut parts = vec![
             // The template omits these fields if they have their defaults.
             json!({"volume": null, "singleton": false, "start_timeout_s": null}),
+            json!({"members": null, "uses": {}}),
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),
         ];

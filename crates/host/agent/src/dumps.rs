@@ -15,6 +15,7 @@ use dujiang_database::import::{DumpReport, DumpTask, ImportDump};
 use dujiang_postgres::Replica;
 use dujiang_postgres::dump::Dump;
 use dujiang_service::disk_space::DiskSpace;
+use dujiang_service::files;
 use dujiang_types::UnitId;
 use serde_json::{Value, to_value};
 use tokio::task::spawn_blocking;
@@ -49,8 +50,15 @@ enum DumpError {
     Withdrawn,
 }
 
+/// Whether a host receives a dump from the requester, or sends a dump to the requester.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Download,
+    Upload,
+}
+
 /// The temporary directory for the dump file of one task. Dropping the value removes the directory.
-struct Spool(PathBuf);
+pub(crate) struct Spool(PathBuf);
 
 impl Spool {
     /// Creates the task's temporary directory, after removing any dump files that a killed agent left for this replica.
@@ -65,7 +73,7 @@ impl Spool {
         Ok(spool)
     }
 
-    fn file(&self) -> PathBuf {
+    pub(crate) fn file(&self) -> PathBuf {
         self.0.join("dump.sql")
     }
 
@@ -135,7 +143,7 @@ async fn export(
         error = spool.full() => return Err(error),
     };
     let sha256 = digest(&file).await?;
-    transfer(shared, dump, task, &file).await?;
+    transfer(shared, Direction::Upload, task, &file).await?;
 
     Ok(DumpReport { sha256, warnings })
 }
@@ -152,13 +160,12 @@ async fn import(
         let spool = Spool::create(&replica, task)?;
         let file = spool.file();
         let load = async {
-            transfer(shared, dump, task, &file).await?;
-            if digest(&file).await? != params.sha256 {
-                return Err(TaskError::from(DumpError::DigestMismatch));
-            }
-            Ok(Dump::new(&replica)
-                .load(&file, dump.operation.as_str(), params.replace)
-                .await?)
+            download(shared, task, &file, &params.sha256).await?;
+            Ok::<_, TaskError>(
+                Dump::new(&replica)
+                    .load(&file, dump.operation.as_str(), params.replace)
+                    .await?,
+            )
         };
 
         outcome = tokio::select! {
@@ -195,6 +202,39 @@ async fn is_loaded(shared: &Shared, dump: &DumpTask, task: &TaskHandle) -> bool 
     }
 }
 
+/// Downloads the dump that a task imports into a temporary directory within `parent`, and verifies its digest.
+pub(crate) async fn receive(
+    shared: &Shared,
+    parent: &Path,
+    sha256: &str,
+    task: &TaskHandle,
+) -> Result<Spool, TaskError> {
+    // This also removes the dump that a killed agent has left.
+    let spool = Spool(parent.join("dump"));
+    files::remove_dir(&spool.0)?;
+    files::create_private_dir(&spool.0)?;
+
+    let file = spool.file();
+    tokio::select! {
+        result = download(shared, task, &file, sha256) => result?,
+        error = spool.full() => return Err(error),
+    }
+    Ok(spool)
+}
+
+async fn download(
+    shared: &Shared,
+    task: &TaskHandle,
+    file: &Path,
+    sha256: &str,
+) -> Result<(), TaskError> {
+    transfer(shared, Direction::Download, task, file).await?;
+    if digest(file).await? != sha256 {
+        return Err(DumpError::DigestMismatch.into());
+    }
+    Ok(())
+}
+
 async fn digest(file: &Path) -> Result<String, TaskError> {
     let file = file.to_owned();
     Ok(spawn_blocking(move || sha256_of_file(&file)).await??)
@@ -204,7 +244,7 @@ async fn digest(file: &Path) -> Result<String, TaskError> {
 /// requester is connected can relay the dump, so all servers are tried, and retries continue for 30 seconds.
 async fn transfer(
     shared: &Shared,
-    dump: &DumpTask,
+    direction: Direction,
     task: &TaskHandle,
     file: &Path,
 ) -> Result<(), DumpError> {
@@ -218,7 +258,7 @@ async fn transfer(
     loop {
         let mut last_error = io::Error::from(io::ErrorKind::NotConnected);
         for server in shared.control.per_endpoint() {
-            let result = if dump.import.is_some() {
+            let result = if direction == Direction::Download {
                 download::transfer(&server, &path, file, TRANSFER_TIMEOUT).await
             } else {
                 let request = server

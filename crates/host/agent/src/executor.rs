@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::cache::ResourceCache;
 use crate::runtime::sandboxed;
 use crate::shared::Shared;
-use crate::{builds, commands, dumps, faults, preflight, upgrade};
+use crate::{builds, commands, dumps, faults, member_tasks, preflight, upgrade};
 
 /// How often a command looks for its replica while that is not open.
 const REPLICA_POLL: Duration = Duration::from_millis(100);
@@ -93,6 +93,7 @@ impl Executor for HostExecutor {
                     task,
                 ))
             }
+            Work::Member(request) => Box::pin(member_tasks::run(&self.shared, request, task)),
             Work::ResolveBranch { pipeline } => {
                 Box::pin(builds::resolve(&self.shared, pipeline, task))
             }

@@ -32,6 +32,7 @@ mod loaded_keys;
 mod losses;
 mod maintenance;
 pub mod member;
+mod member_tasks;
 mod metrics;
 mod options;
 mod preflight;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::host::HostSpec;
+use dujiang_api::member_set;
 use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
@@ -121,6 +122,11 @@ impl Options {
     /// The directory that holds the data of each durable cache, in a subdirectory named after the application's UID.
     pub(crate) fn durable_caches_dir(&self) -> PathBuf {
         self.dir().join("durable-caches")
+    }
+
+    /// The directory with the local volumes of the members of the application with this UID.
+    pub(crate) fn member_volumes_dir(&self, uid: &str) -> PathBuf {
+        self.dir().join(member_set::volumes_dir(uid))
     }
 
     /// The host's trash, which deletes directories in the background so that the agent's reconciliation is not delayed.

@@ -1,4 +1,4 @@
-//! Erases the files of purged units and durable caches, and the logs of applications that have left the host.
+//! Erases the files of purged units, durable caches and members, and the logs of applications that have left the host.
 //!
 //! Data is erased only if the control plane has a tombstone for it. A unit that is merely absent from the assignment
 //! may be missing from a restored store, so its files are kept and reported.
@@ -12,6 +12,7 @@ use std::{fs, io};
 use dujiang_api::Kind as _;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::member_set;
 use dujiang_api::unit::UnitSpec;
 use dujiang_service::process::remove_log;
 use dujiang_service::{files, lock};
@@ -42,13 +43,15 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
 
         let root = shared.options.dir().join("units");
         let caches = shared.options.durable_caches_dir();
+        let members = shared.options.member_volumes_dir("");
         let dir = shared.options.dir();
         let reporter = Arc::clone(&shared);
         let erased = spawn_blocking(move || {
             let tombstones = &current.platform.purged_units;
             erase(&root, tombstones, &in_use)
                 .map(|kept| *lock(&reporter.unassigned_units) = kept)
-                .and(erase_caches(&caches, tombstones))
+                .and(erase_by_uid(&caches, tombstones, DurableCacheSpec::key))
+                .and(erase_by_uid(&members, tombstones, member_set::volumes_dir))
                 .and(erase_logs(&dir, LOG_RETENTION, |application| {
                     let assigned = current.applications.get(application);
                     current.platform.is_incomplete
@@ -91,14 +94,20 @@ fn erase(
     Ok(kept)
 }
 
-fn erase_caches(root: &Path, tombstones: &BTreeSet<String>) -> io::Result<()> {
+/// Deletes each directory under `root` that is named after an application's UID, if a tombstone has the key that
+/// `key_of` derives from that UID.
+fn erase_by_uid(
+    root: &Path,
+    tombstones: &BTreeSet<String>,
+    key_of: fn(&str) -> String,
+) -> io::Result<()> {
     for entry in files::if_exists(fs::read_dir(root))?.into_iter().flatten() {
         let entry = entry?;
-        let key = DurableCacheSpec::key(&entry.file_name().to_string_lossy());
+        let key = key_of(&entry.file_name().to_string_lossy());
 
         if tombstones.contains(&TombstoneSpec::name_for(&key)) {
             files::remove_dir(&entry.path())?;
-            tracing::info!(key, "erased the files of a purged cache");
+            tracing::info!(key, "erased the files of a purged application");
         }
     }
 

@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::member_set::MemberReport;
 use dujiang_api::process::WORKER_MIN_READY;
 use dujiang_api::report::InstanceReport;
 use dujiang_service::process::{Process, ProcessSupervisor, Spec};
 use dujiang_service::sandbox::{read_isolation, read_written_files};
+use dujiang_types::tolerant;
 use futures_util::future::join_all;
 
 /// The time that a process gets to finish its in-flight requests after it was asked to stop, before it is killed.
@@ -101,7 +103,21 @@ impl ProcessSet {
     /// The status of each supervised process, such as its readiness, PID and last failure, by process name.
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
         let report = |(process, supervisor): &(DesiredProcess, ProcessSupervisor)| {
-            let status = supervisor.status();
+            let mut status = supervisor.status();
+            // The supervisor may know more than the sidecar, for example that a signal has stopped the server.
+            let member = status
+                .report
+                .and_then(|report| {
+                    tolerant::from_slice::<Box<MemberReport>>(report.as_bytes()).ok()
+                })
+                .filter(|member| member.health.synced == status.ready);
+            if let Some(member) = member
+                .as_ref()
+                .filter(|member| !member.health.reason.is_empty())
+            {
+                status.note.clone_from(&member.health.reason);
+            }
+
             InstanceReport {
                 address: process.address,
                 ready: status.ready,
@@ -113,6 +129,7 @@ impl ProcessSet {
                 failure: status.failure,
                 log_tail: None,
                 database_clients: None,
+                member,
                 written_files: if process.revision > 0 {
                     read_written_files(&process.spec.record)
                 } else {

@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, POD_LIVENESS_PORT, Ports, SECRETS_FILE};
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
+use dujiang_api::member_set::binding_variables;
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::Dependency;
@@ -131,6 +132,14 @@ impl Workload {
             config: values(CONFIG_FILE),
             secrets: values(SECRETS_FILE),
         };
+
+        let mut used = self.application.status.bindings.clone();
+        used.retain(|name, _| template.uses.contains_key(name));
+        bindings.extend(binding_variables(
+            self.application.name(),
+            &used,
+            &settings.secrets,
+        ));
         expand(template, &bindings, &settings)
     }
 
@@ -471,6 +480,7 @@ impl DesiredState {
         let template = InstanceTemplate {
             probe: template.probe.clone(),
             metrics: template.metrics.clone(),
+            uses: template.uses.clone(),
             ..InstanceTemplate::default()
         };
 

@@ -50,6 +50,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         isolation: None,
         database_clients: None,
         written_files: Vec::new(),
+        member: None,
     }
 }
 

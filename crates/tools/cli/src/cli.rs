@@ -13,8 +13,8 @@ use dujiang_commands::commands::{
     context, controllers, database_proxy, datacenter, delete, describe, disk_backup, drill,
     environment, evidence, flow, get, host, image, keys, login, logout, logs, machine, member,
     move_unit, operation, operator, pipeline, platform, pool, query, reject, relay, release,
-    report, rollout, runner, sandbox, secret, sidecar, slo, snapshot, standards, status, trace,
-    undelete, unit, user, verify, version, volume, wait,
+    report, rollout, runner, sandbox, secret, service, sidecar, slo, snapshot, standards, status,
+    trace, undelete, unit, user, verify, version, volume, wait,
 };
 use dujiang_commands::context::{Context, Globals};
 use dujiang_commands::output::{self, Paint};
@@ -115,6 +115,7 @@ register! {
     "Applications" {
         App => app,
         Config => config,
+        Service => service,
         Secret => secret,
         Certificate => certificate,
         Api => api,

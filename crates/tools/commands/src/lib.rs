@@ -11,6 +11,7 @@ pub mod context;
 mod deletion;
 mod delivery;
 mod disk_image;
+pub mod dumps;
 pub mod edit;
 pub mod format;
 pub mod login;

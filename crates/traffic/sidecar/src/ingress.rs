@@ -40,7 +40,7 @@ use crate::health::{Check, Health, Monitored};
 use crate::metrics::Metrics;
 use crate::program_client::{ProgramClient, SendError};
 
-const LIMITS: Limits = Limits {
+pub(crate) const LIMITS: Limits = Limits {
     connections: 4_096,
     // Longer than the gateway's idle timeout, so that a request never races with a close.
     header_timeout: Duration::from_secs(75),
@@ -78,6 +78,21 @@ struct Inner {
     /// Whether the gateway has announced that this instance is a stable one, and not a canary. Only a stable instance
     /// accepts direct calls and runs the outbox relay.
     is_stable: AtomicBool,
+}
+
+/// Keeps the samples of a program's metrics whose names have no prefix that is reserved for the platform.
+pub(crate) fn own_metrics(text: &str) -> String {
+    let is_own = |line: &&str| {
+        line.starts_with(char::is_alphabetic)
+            && !RESERVED_METRICS
+                .iter()
+                .any(|prefix| line.starts_with(prefix))
+    };
+
+    text.lines()
+        .filter(is_own)
+        .flat_map(|line| [line, "\n"])
+        .collect()
 }
 
 pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<TlsListener> {
@@ -181,20 +196,7 @@ impl Upstream {
             .await
             .ok()?;
 
-        let is_own = |line: &&str| {
-            line.starts_with(char::is_alphabetic)
-                && !RESERVED_METRICS
-                    .iter()
-                    .any(|prefix| line.starts_with(prefix))
-        };
-        Some(
-            str::from_utf8(&body)
-                .ok()?
-                .lines()
-                .filter(is_own)
-                .flat_map(|line| [line, "\n"])
-                .collect(),
-        )
+        Some(own_metrics(str::from_utf8(&body).ok()?))
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {

@@ -4,6 +4,7 @@
 //! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
 //!                                ├─► cache endpoint ────► the cache's server
 //!                                ├─► bucket endpoint ───► the nearest S3 gateway
+//!                                ├─► service endpoints ─► the members of a service
 //!                                └─► egress ────────────► another application's ingress, or the gateway
 //! ```
 //!
@@ -18,10 +19,12 @@ mod direct;
 mod egress;
 mod health;
 mod ingress;
+mod member;
 mod metrics;
 mod program;
 mod program_client;
 mod sandbox;
+mod services;
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +38,7 @@ use dujiang_api::bindings::Ports;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::process::ProcessType;
 use dujiang_pki::{Identity, TlsListener};
+use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -45,6 +49,8 @@ use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::egress::Egress;
 use crate::ingress::Upstream;
+pub use crate::member::LocalVolume;
+use crate::member::{MemberSetup, Scripts};
 use crate::program::Program;
 pub use crate::program::{Launch, Sandbox};
 
@@ -70,6 +76,8 @@ pub struct Options {
     pub template: InstanceTemplate,
     /// How to start the program; `None` in a Pod, where the kubelet starts the program.
     pub launch: Option<Launch>,
+    /// The mounted volume, if the program is a member of a clustered application.
+    pub member_volume: Option<LocalVolume>,
 }
 
 /// Runs the sidecar until `shutdown`, then drains requests and stops the program. If the program exits by itself,
@@ -98,37 +106,27 @@ async fn serve(
             .is_some_and(|launch| launch.sandbox.is_some());
     let context = Arc::new(context);
 
+    let template = &options.template;
+    let setup = options
+        .launch
+        .as_ref()
+        .zip(options.member_volume)
+        .map(|(launch, volume)| {
+            MemberSetup::load(&context, template, launch.settings.clone(), volume)
+        })
+        .transpose()?;
     let sandbox = match &options.launch {
-        Some(launch) => sandbox::create(launch, &options.template)?,
+        Some(launch) => sandbox::create(launch, template, setup.as_ref())?.map(Arc::new),
         None => None,
     };
     let network = sandbox
         .as_ref()
         .map(|sandbox| sandbox.network().clone())
         .unwrap_or_default();
-    let shares_ports = options.launch.is_some() && !network.is_private();
 
-    let bind = |port: u16| {
-        let listener = network.listen(if shares_ports { 0 } else { port })?;
-        listener
-            .local_addr()
-            .map(|address| (listener, address.port()))
-    };
-    let (databases, database) = bind(Ports::POD.database)?;
-    let (caches, cache) = bind(Ports::POD.cache)?;
-    let (buckets, bucket) = bind(Ports::POD.bucket)?;
-    let (calls, services) = bind(Ports::POD.services)?;
-    let port = if shares_ports {
-        bind(0)?.1
-    } else {
-        Ports::POD.program
-    };
     let mut endpoints = JoinSet::new();
-    endpoints.spawn(context.clone().follow_routes());
-    endpoints.spawn(database::serve(context.clone(), databases));
-    endpoints.spawn(cache::serve(context.clone(), caches));
-    endpoints.spawn(bucket::serve(context.clone(), buckets));
-    endpoints.spawn(Egress::new(context.clone(), options.launch.is_none())?.serve(calls));
+    let ports = open_endpoints(&context, &network, options.launch.is_none(), &mut endpoints)?;
+    services::listen(&context, template, &network, &mut endpoints)?;
 
     let listener = match options.listen {
         Some(address) if options.process_type == ProcessType::Web => {
@@ -141,19 +139,29 @@ async fn serve(
         }
         None => None,
     };
-    let ports = Ports {
-        program: port,
-        database,
-        cache,
-        services,
-        bucket,
-    };
-    let program = options
-        .launch
-        .as_ref()
-        .map(|launch| Program::start(&context, launch, sandbox, &options.template, ports))
-        .transpose()?;
-    on_start(port);
+
+    let mut member = None;
+    let mut program = None;
+    if let Some(launch) = &options.launch {
+        let own = setup.as_ref().map(MemberSetup::variables);
+        let invocation =
+            program::invocation(&context, launch, sandbox.as_deref(), template, ports, own)?;
+
+        if let Some((setup, sandbox)) = setup.zip(sandbox.clone()) {
+            let scripts = Scripts::new(sandbox, invocation.env.clone());
+            let prepared = Arc::new(setup.into_member(network.clone(), scripts)?);
+            member::prepare(&prepared)?;
+            member::listen_for_peers(&prepared, &mut endpoints)?;
+            member = Some(prepared);
+        }
+        program = Some(Program::start(
+            launch,
+            sandbox,
+            &template.command,
+            invocation,
+        )?);
+    }
+    on_start(ports.program);
 
     let grace = options.template.grace_period();
     let shutdown: Shutdown<'_> = Box::pin(shutdown);
@@ -162,14 +170,61 @@ async fn serve(
             .await;
     };
 
+    if let Some(member) = member
+        && let Some(program) = program.take()
+    {
+        return member::serve(member, listener, program, grace, shutdown).await;
+    }
+
     let upstream = Upstream::new(
         context.clone(),
         network.clone(),
-        port,
+        ports.program,
         &options.template,
         program.is_none(),
     );
     serve_requests(&context, listener, upstream, program, grace, shutdown).await
+}
+
+/// Opens the endpoints of the database, the cache, the bucket and service calls in the program's network, and returns
+/// their ports with the port of the program. The tasks that serve the endpoints are added to `endpoints`.
+fn open_endpoints(
+    context: &Arc<Context>,
+    network: &Network,
+    is_in_pod: bool,
+    endpoints: &mut JoinSet<()>,
+) -> io::Result<Ports> {
+    let shares_ports = !is_in_pod && !network.is_private();
+    let bind = |port: u16| {
+        let listener = network.listen(if shares_ports { 0 } else { port })?;
+        listener
+            .local_addr()
+            .map(|address| (listener, address.port()))
+    };
+
+    let (databases, database) = bind(Ports::POD.database)?;
+    let (caches, cache) = bind(Ports::POD.cache)?;
+    let (buckets, bucket) = bind(Ports::POD.bucket)?;
+    let (calls, services) = bind(Ports::POD.services)?;
+    let program = if shares_ports {
+        bind(0)?.1
+    } else {
+        Ports::POD.program
+    };
+
+    endpoints.spawn(context.clone().follow_routes());
+    endpoints.spawn(database::serve(context.clone(), databases));
+    endpoints.spawn(cache::serve(context.clone(), caches));
+    endpoints.spawn(bucket::serve(context.clone(), buckets));
+    endpoints.spawn(Egress::new(context.clone(), is_in_pod)?.serve(calls));
+
+    Ok(Ports {
+        program,
+        database,
+        cache,
+        services,
+        bucket,
+    })
 }
 
 type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;

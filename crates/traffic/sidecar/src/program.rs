@@ -3,18 +3,22 @@
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
 use dujiang_api::instances::{InstanceTemplate, search_path};
-use dujiang_api::variables::{Invocation, SettingValues, expand};
+use dujiang_api::member_set::binding_variables;
+use dujiang_api::variables::{Invocation, SettingValues, Variables, expand};
 use dujiang_service::process::OutputRelay;
 use dujiang_service::{files, proc, sandbox};
+use dujiang_types::scope::name_of;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
 use tokio::process::{Child, Command};
 
 use crate::context::Context;
+use crate::services;
 
 /// The directories and the isolation with which the sidecar starts the program.
 #[derive(Debug, Clone)]
@@ -42,7 +46,7 @@ pub struct Sandbox {
 
 pub(crate) struct Program {
     child: Child,
-    sandbox: Option<sandbox::Sandbox>,
+    sandbox: Option<Arc<sandbox::Sandbox>>,
     /// The relay of a sandboxed program's output; `None` without a sandbox. It is the last field, so that it is dropped
     /// after the program's processes have been killed.
     _output: Option<OutputRelay>,
@@ -50,25 +54,16 @@ pub(crate) struct Program {
 
 impl Program {
     pub(crate) fn start(
-        context: &Context,
         launch: &Launch,
-        sandbox: Option<sandbox::Sandbox>,
-        template: &InstanceTemplate,
-        ports: Ports,
+        sandbox: Option<Arc<sandbox::Sandbox>>,
+        program: &str,
+        Invocation { args, env }: Invocation,
     ) -> io::Result<Self> {
-        let Invocation {
-            args,
-            env: mut variables,
-        } = invocation(context, launch, template, ports)?;
-
         let mut command = if let Some(sandbox) = &sandbox {
-            variables
-                .entry("PATH".to_owned())
-                .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
-            Command::from(sandbox.command(&template.command, &variables))
+            Command::from(sandbox.command(program, &env))
         } else {
-            let mut command = Command::new(&template.command);
-            command.envs(&variables);
+            let mut command = Command::new(program);
+            command.envs(&env);
             command
         };
         command.args(args);
@@ -88,9 +83,7 @@ impl Program {
                 sandbox,
                 _output: output,
             })
-            .map_err(|error| {
-                io::Error::other(format!("cannot start {}: {error}", template.command))
-            })
+            .map_err(|error| io::Error::other(format!("cannot start {program}: {error}")))
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -136,12 +129,15 @@ impl Drop for Program {
 }
 
 /// Computes the arguments and environment variables with which the program starts. It fills the template with the
-/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files.
-fn invocation(
+/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files. `member` has
+/// the further variables of a member.
+pub(crate) fn invocation(
     context: &Context,
     launch: &Launch,
+    sandbox: Option<&sandbox::Sandbox>,
     template: &InstanceTemplate,
     ports: Ports,
+    member: Option<Variables>,
 ) -> io::Result<Invocation> {
     let dir = &launch.settings;
     let mut bindings = ports.environment(
@@ -158,7 +154,22 @@ fn invocation(
         config: files::read_json(&dir.join(CONFIG_FILE))?.unwrap_or_default(),
         secrets: files::read_json(&dir.join(SECRETS_FILE))?.unwrap_or_default(),
     };
-    expand(template, &bindings, &settings).map_err(io::Error::other)
+    let used = services::bindings(context, template)?;
+    bindings.extend(binding_variables(
+        name_of(&context.name),
+        &used,
+        &settings.secrets,
+    ));
+    bindings.extend(member.unwrap_or_default());
+
+    let mut invocation = expand(template, &bindings, &settings).map_err(io::Error::other)?;
+    if let Some(sandbox) = sandbox {
+        invocation
+            .env
+            .entry("PATH".to_owned())
+            .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
+    }
+    Ok(invocation)
 }
 
 /// Sends SIGTERM to the program and its descendants, if they are in a process group that this process leads.

@@ -12,11 +12,16 @@ use dujiang_service::trash::Trash;
 use dujiang_types::isolation::POLICY_FILE;
 use nix::unistd::geteuid;
 
+use crate::member::MemberSetup;
 use crate::program::Launch;
 
 /// Creates the program's sandbox and fills its working directory. Returns `None` if the program runs in place, without
 /// a sandbox.
-pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result<Option<Sandbox>> {
+pub(crate) fn create(
+    launch: &Launch,
+    template: &InstanceTemplate,
+    member: Option<&MemberSetup>,
+) -> io::Result<Option<Sandbox>> {
     let Some(options) = &launch.sandbox else {
         return Ok(None);
     };
@@ -32,6 +37,11 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         mounts.extend(Mount::executable(command));
     }
 
+    mounts.extend(member.map(MemberSetup::shared_mount));
+    let volume = member
+        .map(|member| member.volume.files())
+        .or_else(|| options.volume.clone());
+
     let policy = launch.settings.join(POLICY_FILE);
     let mut dir = launch.workdir.clone().into_os_string();
     dir.push(".sandbox");
@@ -40,10 +50,8 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         uid: options.uid,
         dir: dir.into(),
         mounts,
-        persistent: options
-            .volume
-            .as_ref()
-            .map(|dir| Mount::writable(dir).at(MOUNT_PATH)),
+        persistent: volume.map(|dir| Mount::writable(dir).at(MOUNT_PATH)),
+        hosts: member.map(MemberSetup::hosts).unwrap_or_default(),
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
         limits: Limits::of_instance(template.cpu_millis, template.memory_mib),

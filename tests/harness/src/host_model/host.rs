@@ -372,6 +372,7 @@ impl HostState {
                         isolation: None,
                         database_clients: None,
                         written_files: Vec::new(),
+                        member: None,
                     };
                     reports.insert(format!("{id}-{number}"), report);
                 }
@@ -438,7 +439,7 @@ impl HostState {
                     .insert(name.clone(), version.clone());
                 Ok(Value::Null)
             }
-            Work::Fault(_) | Work::RepairMember => Ok(Value::Null),
+            Work::Fault(_) | Work::RepairMember | Work::Member(_) => Ok(Value::Null),
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;
                 Ok(json!(world.state().commit))

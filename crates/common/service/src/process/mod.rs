@@ -13,4 +13,4 @@ pub(crate) use handle::{ISOLATION_EXTENSION, WRITTEN_EXTENSION};
 pub use log::{append_log, remove_log, rotate, tail};
 pub(crate) use output::LimitedLog;
 pub use output::OutputRelay;
-pub use supervisor::{ProcessSupervisor, Status};
+pub use supervisor::{HEADER_REPORT, ProcessSupervisor, Status};

@@ -11,6 +11,9 @@ use super::activity::{Scope, activity_of};
 use super::handle::{ISOLATION_EXTENSION, Priority, Process, Spec};
 use super::log;
 
+/// The header in which a process can add details to its answer to a readiness probe.
+pub const HEADER_REPORT: &str = "dujiang-report";
+
 /// The delay before a supervised process is first restarted. The delay doubles after each early exit, up to
 /// `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -47,6 +50,8 @@ pub struct Status {
     pub note: String,
     /// The reason why the process last exited or could not start. Cleared when the process is ready.
     pub failure: Option<String>,
+    /// The value of [`HEADER_REPORT`] in the answer to the last probe; `None` if that probe got no answer.
+    pub report: Option<String>,
 }
 
 /// Keeps one process running: starts it or takes over a running one, probes its readiness, and restarts it after an
@@ -366,6 +371,7 @@ impl Worker {
             ready: false,
             starts,
             failure: Some(note.clone()),
+            report: None,
             note,
         });
     }
@@ -373,12 +379,25 @@ impl Worker {
     /// Probes the process once and publishes its readiness. Returns the probe's result, and whether the process is ready.
     /// The process is not ready while `stop_check` finds a stopped process, whatever the probe returns.
     async fn probe(&self, started: Instant, stop_check: Option<&mut StopCheck>) -> (Probe, bool) {
+        let mut report = None;
+        let keep_report = |response: &reqwest::Response| {
+            let value = response.headers().get(HEADER_REPORT);
+            report = value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        };
+
         let (probe, ready, note) = match &self.spec.ready {
             None if started.elapsed() < self.min_ready => {
                 (Probe::NotSent, false, "started".to_owned())
             }
             None => (Probe::NotSent, true, "running".to_owned()),
-            Some(url) => match self.client.get(url).timeout(PROBE_TIMEOUT).send().await {
+            Some(url) => match self
+                .client
+                .get(url)
+                .timeout(PROBE_TIMEOUT)
+                .send()
+                .await
+                .inspect(keep_report)
+            {
                 Ok(response) if response.status().is_success() => {
                     if stop_check.is_some_and(StopCheck::finds_stopped) {
                         let note = "a signal has stopped the process".to_owned();
@@ -402,6 +421,7 @@ impl Worker {
             let changed = status.ready != ready || status.note != note;
             status.ready = ready;
             status.note = note;
+            status.report = report;
             status.failure.take_if(|_| ready);
             changed
         });

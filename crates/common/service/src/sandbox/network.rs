@@ -116,9 +116,14 @@ impl Network {
 
     /// Listens on a port of the program's 127.0.0.1. Needs a Tokio runtime.
     pub fn listen(&self, port: u16) -> io::Result<TcpListener> {
+        self.listen_at(Ipv4Addr::LOCALHOST, port)
+    }
+
+    /// Listens on a port of any loopback address in the program's network. Needs a Tokio runtime.
+    pub fn listen_at(&self, address: Ipv4Addr, port: u16) -> io::Result<TcpListener> {
         let socket = self.within(TcpSocket::new_v4)?;
         socket.set_reuseaddr(true)?;
-        socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+        socket.bind((address, port).into())?;
         socket.listen(BACKLOG)
     }
 
@@ -126,6 +131,22 @@ impl Network {
     pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let socket = self.within(TcpSocket::new_v4)?;
         let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    /// Connects from `source` to a port of `address`, with `TCP_NODELAY`. Both are loopback addresses in the program's
+    /// network.
+    pub async fn connect_from(
+        &self,
+        source: Ipv4Addr,
+        address: Ipv4Addr,
+        port: u16,
+    ) -> io::Result<TcpStream> {
+        let socket = self.within(TcpSocket::new_v4)?;
+        socket.bind((source, 0).into())?;
+
+        let stream = socket.connect((address, port).into()).await?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }

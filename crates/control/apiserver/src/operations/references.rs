@@ -15,7 +15,8 @@ use serde_json::Value;
 ///
 /// The first of these parameters that an operation has determines the operation's scope. The parameter `object`, whose
 /// kind is in the parameter `kind`, comes before all of them.
-const REFERENCES: [(&str, &str); 11] = [
+const REFERENCES: [(&str, &str); 12] = [
+    ("/service", "services"),
     ("/unit", "units"),
     ("/database", "units"),
     ("/application", "applications"),

@@ -6,6 +6,7 @@
 
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::member_set;
 use dujiang_api::platform::{ApplicationSpec, Empty};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Object};
@@ -38,8 +39,8 @@ fn application_uid(graph: &DependencyGraph<'_>, unit: &Document) -> Option<Strin
 }
 
 /// Adds a tombstone to `txn`, the transaction that removes `document`. For a unit or tenant, the tombstone keeps a new
-/// owner from taking the name and inheriting the old data. A durable cache also gets a tombstone, under its
-/// application's UID; other kinds get none.
+/// owner from taking the name and inheriting the old data. A durable cache and an application with members also get a
+/// tombstone, under the application's UID; other kinds get none.
 pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> ApiResult<()> {
     let graph = DependencyGraph::new(cluster);
     let key = if needs_tombstone(document) {
@@ -49,6 +50,8 @@ pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> Ap
     {
         // Its files are named after the UID, so they are erased while the name becomes free.
         DurableCacheSpec::key(&cache.spec.application_uid)
+    } else if document.kind == ApplicationSpec::KIND && !document.spec["members"].is_null() {
+        member_set::volumes_dir(&document.metadata.uid)
     } else {
         return Ok(());
     };

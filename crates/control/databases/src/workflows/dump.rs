@@ -19,8 +19,6 @@ use super::import_steps::{admit_import, check_open, import_target, log_warnings}
 use super::locks::{self, DATABASE, DUMP};
 use super::steps::COPY_TIMEOUT_S;
 
-const SHA256_DIGITS: usize = 64;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoadStep {
     Preflight,
@@ -51,15 +49,7 @@ impl Workflow for ImportDumpWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ImportDump) -> ApiResult<Admission> {
         let sha256 = &params.sha256;
-        if sha256.len() != SHA256_DIGITS
-            || !sha256
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-        {
-            return Err(ApiError::invalid(format!(
-                "params.sha256: must be {SHA256_DIGITS} lowercase hexadecimal digits"
-            )));
-        }
+        crate::dump_relay::check_digest(sha256)?;
 
         let subject = format!("the dump with the SHA-256 {sha256}");
         admit_import(&ctx.cluster, &params.database, &subject, params.replace).await

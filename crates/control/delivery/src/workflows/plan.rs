@@ -272,6 +272,10 @@ impl Plan {
             ..
         }: &Records,
     ) -> ApiResult<Self> {
+        if let Some(application) = application {
+            dujiang_applications::check_not_service(application)?;
+        }
+
         let metadata = artifacts::metadata(cluster, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
 

@@ -291,7 +291,7 @@ fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
     })
 }
 
-/// Whether the canary runs instead of the stable web process, because both are singletons.
+/// Whether the canary runs instead of the stable web process, because both are singletons or members.
 fn replaces_singleton(application: &Application) -> bool {
     let status = &application.status;
     let canary = status
@@ -299,7 +299,8 @@ fn replaces_singleton(application: &Application) -> bool {
         .as_ref()
         .and_then(|canary| status.template(canary.revision));
 
-    application.spec.singleton && canary.is_some_and(|template| template.singleton)
+    application.spec.members.is_some()
+        || application.spec.singleton && canary.is_some_and(|template| template.singleton)
 }
 
 async fn advance<P: RolloutRequest>(
@@ -357,7 +358,7 @@ async fn advance<P: RolloutRequest>(
         {
             operation.status.log(
                 "not-analyzed",
-                "a singleton has no canary analysis, because the old version has stopped",
+                "a singleton or a member has no canary analysis, because the old version has stopped",
                 cluster.now(),
             );
         }

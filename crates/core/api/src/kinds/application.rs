@@ -5,7 +5,7 @@ use dujiang_types::auth::AuthSpec;
 use dujiang_types::hooks::HooksSpec;
 use dujiang_types::import::ALIASES_PATH;
 use dujiang_types::validation::{join, suggestion};
-use dujiang_types::{FieldErrors, ScopeLevel};
+use dujiang_types::{FieldErrors, ObjectMeta, ScopeLevel};
 use jiff::Timestamp;
 
 use crate::dns::DnsSpec;
@@ -18,6 +18,7 @@ use crate::platform::{
     SessionAffinity,
 };
 use crate::publication::{ApiSpec, check_hostname};
+use crate::service::ServiceSpec;
 use crate::telemetry::{PLATFORM_PROCESSES, Slo};
 use crate::unit::UnitSpec;
 use crate::{AccessClass, Kind, Reference, ResourceSet};
@@ -59,7 +60,9 @@ impl Kind for ApplicationSpec {
         Self::PLURAL,
         UnitSpec::PLURAL,
         ApiSpec::PLURAL,
+        ServiceSpec::PLURAL,
     ];
+    const PART_OF: &'static [&'static str] = &[ServiceSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
@@ -110,35 +113,8 @@ impl Kind for ApplicationSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let name = new.name();
         let spec = &new.spec;
-        if RESERVED_NAMES
-            .split(' ')
-            .chain(PLATFORM_PROCESSES)
-            .any(|reserved| reserved == name)
-        {
-            errors.add(
-                "metadata.name",
-                format!("`{name}` is a reserved name; use for example `my-{name}`"),
-            );
-        }
-
-        if let Some(prefix) = RESERVED_PREFIXES
-            .iter()
-            .find(|prefix| name.starts_with(**prefix))
-        {
-            errors.add(
-                "metadata.name",
-                format!("the prefix `{prefix}` is reserved for the platform's processes"),
-            );
-        }
-
-        errors.require(
-            new.scope().is_built_in() || name.len() <= NAME_LEN_MAX,
-            "metadata.name",
-            format!("must have at most {NAME_LEN_MAX} characters"),
-        );
-
+        validate_name(&new.metadata, errors);
         validate_database(new, old, others, errors);
         errors.length(
             "spec.owner",
@@ -156,6 +132,7 @@ impl Kind for ApplicationSpec {
         validate_resources(spec, others, errors);
         validate_cache(spec, old, errors);
         super::stateful::validate(spec, old, errors);
+        super::members::validate(new, old, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
         validate_affinity(spec, errors);
@@ -206,14 +183,51 @@ impl Kind for ApplicationSpec {
     fn references(resource: &Application) -> Vec<Reference> {
         let weighted = resource.spec.dns.iter().flat_map(|dns| dns.weights.keys());
         let to = |field| move |dc| Reference::to::<DataCenterSpec>(field, dc);
+        let service = resource
+            .spec
+            .service_generation
+            .map(|_| Reference::to::<ServiceSpec>("metadata.name", resource.id()));
+
         resource
             .spec
             .data_centers
             .iter()
             .map(to("spec.data_centers"))
             .chain(weighted.map(to("spec.dns.weights")))
+            .chain(service)
             .collect()
     }
+}
+
+/// Validates the name of an application, or of a service, whose application has the same name.
+pub(super) fn validate_name(metadata: &ObjectMeta, errors: &mut FieldErrors) {
+    let name = metadata.name.as_str();
+    if RESERVED_NAMES
+        .split(' ')
+        .chain(PLATFORM_PROCESSES)
+        .any(|reserved| reserved == name)
+    {
+        errors.add(
+            "metadata.name",
+            format!("`{name}` is a reserved name; use for example `my-{name}`"),
+        );
+    }
+
+    if let Some(prefix) = RESERVED_PREFIXES
+        .iter()
+        .find(|prefix| name.starts_with(**prefix))
+    {
+        errors.add(
+            "metadata.name",
+            format!("the prefix `{prefix}` is reserved for the platform's processes"),
+        );
+    }
+
+    errors.require(
+        metadata.scope.is_built_in() || name.len() <= NAME_LEN_MAX,
+        "metadata.name",
+        format!("must have at most {NAME_LEN_MAX} characters"),
+    );
 }
 
 fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {

@@ -3,7 +3,9 @@
 mod application;
 mod datacenter;
 mod host;
+mod members;
 mod processes;
+mod service;
 mod settings;
 mod stateful;
 mod unit;
@@ -18,6 +20,8 @@ pub fn registry() -> Registry {
     registry.register::<crate::host::HostSpec>();
     registry.register::<crate::domain::DomainSpec>();
     registry.register::<crate::object_store::ObjectStoreSpec>();
+    registry.register::<crate::service::ServiceClassSpec>();
+    registry.register::<crate::service::ServiceSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();

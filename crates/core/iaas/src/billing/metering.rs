@@ -190,6 +190,12 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         } else {
             spec.total_instance_count(inventory.host_count(application))
         };
+        // A service's application is suspended only while the service is deleted.
+        let storage_gib = if spec.suspended && spec.service_generation.is_some() {
+            0
+        } else {
+            spec.member_storage_mib().div_ceil(1_024)
+        };
 
         for (payer, percent) in shares(inventory, &application.path(), owner) {
             let scope = if payer == owner && owner != UNALLOCATED {
@@ -201,7 +207,10 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
                 payer,
                 key.clone(),
                 scope,
-                &[(Meter::Instance, instances * percent)],
+                &[
+                    (Meter::Instance, instances * percent),
+                    (Meter::Storage, storage_gib * percent / 100),
+                ],
                 None,
             );
             if spec.has_durable_cache() && !spec.suspended {

@@ -1,4 +1,4 @@
-//! Connects a workload to its application's singleton lease and volume.
+//! Connects a workload to its application's singleton lease, replicated volume or member's volume.
 
 use std::path::{Path, PathBuf};
 
@@ -121,6 +121,8 @@ pub(super) struct Attachment {
     flags: Vec<String>,
     /// The ID of the process whose mount namespace the sidecar enters.
     mount_pid: Option<u32>,
+    /// Whether the sidecar mounts a member's volume, for which it needs a mount namespace of its own.
+    is_member: bool,
 }
 
 impl Attachment {
@@ -150,16 +152,33 @@ impl Attachment {
             attachment.add_flag("exclusive-lock", &dir.process_lock(&workload.process));
         }
 
-        if workload.template.volume.is_some() {
-            if let Some(missing) = &Support::of_host().missing {
-                return Err((
-                    Dependency::Sandbox,
-                    Some(format!(
-                        "needs an isolating host for its volume ({missing})"
-                    )),
-                ));
-            }
+        let template = &workload.template;
+        if (template.volume.is_some() || template.members.is_some())
+            && let Some(missing) = &Support::of_host().missing
+        {
+            return Err((
+                Dependency::Sandbox,
+                Some(format!(
+                    "needs an isolating host for its volume ({missing})"
+                )),
+            ));
+        }
 
+        if template.members.is_some() {
+            let set = workload.application.status.members.as_ref();
+            let routes = &set.ok_or((Dependency::Volume, None))?.routes;
+            let index = routes
+                .index_on(&view.options.host)
+                .ok_or((Dependency::Volume, None))?;
+
+            attachment.is_member = true;
+            attachment.add_flag("member-dir", &view.options.member_volumes_dir(&routes.uid));
+            attachment
+                .flags
+                .push(format!("--member-volume={}", routes.members[index].volume));
+        }
+
+        if template.volume.is_some() {
             let pid = mount.and_then(|mount| mounted_by(mount, &dir));
             attachment.mount_pid = Some(pid.ok_or((Dependency::Volume, None))?);
             attachment.add_flag("volume", &dir.files());
@@ -178,17 +197,23 @@ impl Attachment {
     pub(super) fn apply(&self, mut sidecar: Spec) -> Spec {
         sidecar.args.extend_from_slice(&self.flags);
 
-        if let Some(pid) = self.mount_pid {
-            let program =
-                std::mem::replace(&mut sidecar.program, PathBuf::from("/usr/bin/nsenter"));
-            sidecar.args.splice(
-                0..0,
-                [
-                    format!("--mount=/proc/{pid}/ns/mnt"),
-                    program.display().to_string(),
-                ],
-            );
-        }
+        let (wrapper, options) = match self.mount_pid {
+            Some(pid) => (
+                "/usr/bin/nsenter",
+                vec![format!("--mount=/proc/{pid}/ns/mnt")],
+            ),
+            None if self.is_member => (
+                "/usr/bin/unshare",
+                ["--mount", "--propagation=slave"].map(str::to_owned).into(),
+            ),
+            None => return sidecar,
+        };
+
+        let program = std::mem::replace(&mut sidecar.program, PathBuf::from(wrapper));
+        sidecar.args.splice(
+            0..0,
+            options.into_iter().chain([program.display().to_string()]),
+        );
         sidecar
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::host::HostSpec;
 use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTemplate};
+use dujiang_api::member_set::CLUSTER_SECRET;
 use dujiang_api::platform::{Application, DataCenterSpec};
 use dujiang_api::process::{ProcessType, WEB};
 use dujiang_api::report::Dependency;
@@ -171,6 +172,16 @@ impl HostView<'_> {
             {
                 workload.waits_for.get_or_insert(Dependency::Bucket);
             }
+            if !workload.application.status.has_accounts(&workload.template) {
+                workload.waits_for.get_or_insert(Dependency::Service);
+            }
+
+            let secrets = self.resources.secrets.get(&workload.name);
+            let has_secret =
+                secrets.is_some_and(|stored| stored.secrets.contains_key(CLUSTER_SECRET));
+            if workload.template.members.is_some() && !has_secret {
+                workload.waits_for.get_or_insert(Dependency::Credentials);
+            }
         }
 
         workloads
@@ -294,6 +305,8 @@ impl HostView<'_> {
                 .cloned()
                 .unwrap_or_default(),
             jobs: spec.jobs.clone(),
+            members: application.status.members.clone(),
+            uses: application.status.bindings.clone(),
         };
 
         Some(

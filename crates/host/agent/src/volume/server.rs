@@ -34,7 +34,10 @@ const STATUS_BYTES: usize = 1_024;
 
 /// What an agent tells the mount process. A change of any field mounts the volume again.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[allow(clippy::unsafe_derive_deserialize, reason = "the only unsafe code is inside `pin!`")]
+#[allow(
+    clippy::unsafe_derive_deserialize,
+    reason = "the only unsafe code is inside `pin!`"
+)]
 pub struct MountSettings {
     pub(crate) host: HostId,
     /// The UID of the bucket that stores the volume.

@@ -79,6 +79,7 @@ fn extensions(trust: &Trust, data: &Path) -> Extensions {
     dujiang_failover::register(&mut extensions, EvidenceKey::new(keys()));
     dujiang_cloud::register(&mut extensions, CloudKeys::new(keys()));
     dujiang_applications::register(&mut extensions, ApplicationCredentials::new(keys()));
+    dujiang_services::register(&mut extensions, dujiang_services::ServiceKeys::new(keys()));
     dujiang_databases::register(&mut extensions, DatabaseKeys::new(keys()));
     dujiang_archive::register(&mut extensions, StoreBackupKeys::new(keys()));
     dujiang_billing::register(&mut extensions);

@@ -47,6 +47,7 @@ pub mod rollout;
 pub mod runner;
 pub mod sandbox;
 pub mod secret;
+pub mod service;
 pub mod sidecar;
 pub mod slo;
 pub mod snapshot;

@@ -7,11 +7,11 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use dujiang_api::instances::ENV_TEMPLATE;
+use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::process::ProcessType;
 use dujiang_service::lease_file::{LeaseFile, open_lock};
 use dujiang_service::{files, layout, logging};
-use dujiang_sidecar::{Launch, Options, Sandbox};
+use dujiang_sidecar::{Launch, LocalVolume, Options, Sandbox};
 use dujiang_types::Failure;
 
 use crate::context::{Context, shutdown_signal};
@@ -51,6 +51,12 @@ pub struct Args {
     /// The lock file that delays the unmounting of the volume while the program runs
     #[arg(long, value_name = "FILE", requires = "volume")]
     volume_lock: Option<PathBuf>,
+    /// Run the program as a member, whose local volume is in this directory
+    #[arg(long, value_name = "DIR", requires = "uid")]
+    member_dir: Option<PathBuf>,
+    /// The number of the member's volume
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    member_volume: u32,
 }
 
 /// Runs the sidecar of an application instance. With `--workdir`, also starts the instance's program.
@@ -61,7 +67,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let _locks = acquire_locks(args)
         .map_err(|error| Failure::because("cannot start the program", &error))?;
 
-    let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());
+    let template: InstanceTemplate =
+        serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default())
+            .map_err(|error| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &error))?;
+    let member_volume = mount_member_volume(args, &template)
+        .map_err(|error| Failure::because("cannot start the program", &error))?;
+
     let options = Options {
         listen: args.listen,
         process_type: args.process_type,
@@ -76,11 +87,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 data: layout::root(context.data()).to_owned(),
             }),
         }),
-        template: template
-            .map_err(|error| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &error))?,
+        template,
+        member_volume,
     };
 
     context.block_on(serve(options, drop))
+}
+
+fn mount_member_volume(
+    args: &Args,
+    template: &InstanceTemplate,
+) -> io::Result<Option<LocalVolume>> {
+    let (Some(dir), Some(uid), Some(members)) = (&args.member_dir, args.uid, &template.members)
+    else {
+        return Ok(None);
+    };
+
+    LocalVolume::mount(dir, args.member_volume, members.volume_mib, uid).map(Some)
 }
 
 /// Waits until the program may start, and returns the locked files, which must stay open while the program runs.

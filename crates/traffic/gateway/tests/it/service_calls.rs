@@ -75,6 +75,7 @@ async fn start_sidecar(
             ..InstanceTemplate::default()
         },
         process_type: ProcessType::Web,
+        member_volume: None,
         launch: Some(Launch {
             workdir: dir.clone(),
             settings: dir,

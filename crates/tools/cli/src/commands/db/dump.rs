@@ -5,24 +5,19 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
+use dujiang_api::operation::OperationSpec;
 use dujiang_artifact::sha256_of_file;
-use dujiang_client::{Client, Method};
+use dujiang_client::Method;
 use dujiang_commands::context::Context;
+use dujiang_commands::dumps::{self, TRANSFER_TIMEOUT};
 use dujiang_commands::operations::{self, FollowOptions, StartOptions};
 use dujiang_commands::output::{self, Format};
 use dujiang_database::import::{DumpReport, ExportDatabase, ImportDump};
 use dujiang_service::files;
 use dujiang_types::{Failure, UnitId};
 use tempfile::NamedTempFile;
-use tokio::time::sleep;
 
-/// The timeout for transferring a dump, which equals the API server's limit for an upload.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-const START_POLL: Duration = Duration::from_millis(20);
-const APPROVAL_POLL: Duration = Duration::from_secs(1);
 /// How `pg_dump` begins an archive in the custom format, and one in the tar format.
 const ARCHIVE_PREFIXES: [&[u8]; 2] = [b"PGDMP", b"toc.dat"];
 const PREFIX_BYTES_MAX: u64 = 8;
@@ -57,8 +52,11 @@ pub(super) fn export(args: &ExportArgs, context: &Context) -> Result<(), Failure
     };
 
     let operation = context.block_on(async {
-        let operation = start(&client, &spec, args.output).await?;
-        let request = client.request(Method::GET, &dump_path(&args.unit, &operation));
+        let operation = dumps::start(&client, &spec, args.output).await?;
+        let request = client.request(
+            Method::GET,
+            &dumps::path(&format!("/v1/units/{}", args.unit), &operation),
+        );
         let download = async {
             let mut response = request.timeout(TRANSFER_TIMEOUT).send().await?;
             let interrupted =
@@ -120,64 +118,13 @@ pub(super) fn import(
         sha256: sha256_of_file(script).map_err(Failure::failed)?,
         replace,
     });
-    if options.dry_run {
-        return operations::start(&spec, options, context);
-    }
-
-    let client = context.client()?;
-    context.block_on(async {
-        let operation = start(&client, &spec, options.follow.output).await?;
-        let request = client.request(Method::PUT, &dump_path(unit, &operation));
-        if let Err(error) = request.file(script).timeout(TRANSFER_TIMEOUT).send().await {
-            let hint = format!(
-                "`dujiang operation watch {}` shows the cause",
-                operation.name()
-            );
-            return Err(Failure::from(error).hint(hint));
-        }
-
-        if options.no_wait {
-            return operations::print(
-                &OperationResponse {
-                    operation,
-                    password_share: None,
-                },
-                options.follow.output,
-            );
-        }
-        operations::follow(&client, operation, &options.follow).await
-    })
-}
-
-fn dump_path(unit: &UnitId, operation: &Operation) -> String {
-    format!("/v1/units/{unit}/dumps/{}/content", operation.name())
-}
-
-/// Requests an operation, and waits until it is approved and running.
-async fn start(
-    client: &Client,
-    spec: &OperationSpec,
-    format: Format,
-) -> Result<Operation, Failure> {
-    let mut operation: Operation = client.post("/v1/operations", spec).await?;
-    let name = operation.name().to_owned();
-    if operation.status.state == OperationState::Awaiting && format == Format::Table {
-        output::line(format_args!(
-            "waiting until another user runs: dujiang approve {name}"
-        ))?;
-    }
-
-    let mut pause = START_POLL;
-    while matches!(
-        operation.status.state,
-        OperationState::Awaiting | OperationState::Pending
-    ) {
-        sleep(pause).await;
-        pause = APPROVAL_POLL.min(pause * 2);
-        operation = client.get(&format!("/v1/operations/{name}")).await?;
-    }
-
-    operations::outcome(&operation).map(|()| operation)
+    dumps::upload(
+        &spec,
+        &format!("/v1/units/{unit}"),
+        script,
+        options,
+        context,
+    )
 }
 
 /// Converts a `pg_dump` archive in the custom, tar or directory format into a temporary plain SQL dump with the local

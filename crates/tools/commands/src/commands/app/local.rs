@@ -59,6 +59,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         bindings: settings.path().join(BINDINGS_FILE),
         template: project.template(),
         process_type: ProcessType::Web,
+        member_volume: None,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: settings.path().to_owned(),

@@ -52,6 +52,7 @@ fn sidecar_options(fixture: &Fixture, listen: SocketAddr, dir: &Path) -> Options
             ..InstanceTemplate::default()
         },
         process_type: ProcessType::Web,
+        member_volume: None,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: dir.to_owned(),

@@ -1,0 +1,152 @@
+//! The messages that open a connection to a member, and the relay of the bytes that follow.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dujiang_api::member_set::{DataScript, MemberHealth};
+use dujiang_pki::Connector;
+use dujiang_types::tolerant;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+
+use crate::frames;
+
+/// The longest time between two heartbeats of a member.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a member may take to accept a connection and its request.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle time after which the kernel checks that the other host still exists.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(30);
+/// The size of a relay's buffer for each direction, which is the size of a TLS record.
+const RELAY_BUFFER_BYTES: usize = 16 << 10;
+
+/// A connection to a member's sidecar.
+pub type Tunnel = TlsStream<TcpStream>;
+
+/// The first message on a connection to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The number of the volume on which the client expects the member. A replaced member has another number.
+    pub volume: u32,
+    /// The identity of the client, if the client is another member.
+    pub peer: Option<MemberId>,
+    /// What the connection carries.
+    pub purpose: Purpose,
+}
+
+/// Identifies one member, until that member is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberId {
+    /// The member's index.
+    pub index: usize,
+    /// The number of the member's volume.
+    pub volume: u32,
+}
+
+/// What a connection to a member carries after its request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Purpose {
+    /// The member sends a [`Heartbeat`] every second, and whenever its health changes.
+    Watch,
+    /// The connection is relayed to this TCP port of the member.
+    Connect(u16),
+    /// The member runs this script. See [`crate::run_script`].
+    Run(DataScript),
+}
+
+/// A member's answer to a [`Request`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    /// Why the member has refused the request; `None` if the member has accepted the request.
+    pub refusal: Option<String>,
+}
+
+/// A member's statement of its current health.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Heartbeat {
+    /// The last result of the member's `status` script; `None` if that result is too old.
+    pub health: Option<MemberHealth>,
+    /// Whether the member accepts the connections of applications.
+    pub is_open: bool,
+}
+
+/// Writes one message as a frame of JSON.
+pub async fn write_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &(impl Serialize + Sync),
+) -> io::Result<()> {
+    frames::write(stream, &serde_json::to_vec(message)?).await
+}
+
+/// Reads one message that [`write_message`] has written. Unknown fields are ignored.
+pub async fn read_message<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
+    tolerant::from_slice(&frames::read(stream).await?).map_err(io::Error::other)
+}
+
+/// Sets the socket options of a relayed connection: no delay for small writes, and keepalives.
+pub fn tune(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))
+}
+
+/// Connects to the member at `address`, and sends `request`.
+///
+/// # Errors
+/// If the member does not answer within five seconds, refuses the request, or does not belong to the application with
+/// the UID `uid`. Another application may have taken over the port.
+pub async fn open(
+    connector: &Connector,
+    address: SocketAddr,
+    uid: &str,
+    request: Request,
+) -> io::Result<Tunnel> {
+    let attempt = async {
+        let stream = TcpStream::connect(address).await?;
+        tune(&stream)?;
+
+        let (mut tunnel, server) = connector.connect_identified(address.ip(), stream).await?;
+        if server.name.uid() != uid {
+            return Err(io::Error::other("another application has the port"));
+        }
+
+        write_message(&mut tunnel, &request).await?;
+        match read_message::<Reply>(&mut tunnel).await?.refusal {
+            Some(refusal) => Err(io::Error::other(refusal)),
+            None => Ok(tunnel),
+        }
+    };
+
+    timeout(OPEN_TIMEOUT, Box::pin(attempt)).await?
+}
+
+/// Copies bytes in both directions until both have ended, or until `revoked` completes.
+///
+/// After a revocation or an error, `plain` is reset instead of closed. A program could otherwise take a truncated
+/// stream for a complete one.
+pub async fn relay(
+    plain: &mut TcpStream,
+    tunnel: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    revoked: impl Future<Output = ()>,
+) {
+    let copy = copy_bidirectional_with_sizes(plain, tunnel, RELAY_BUFFER_BYTES, RELAY_BUFFER_BYTES);
+    let is_complete = tokio::select! {
+        biased;
+        () = revoked => false,
+        result = copy => result.is_ok(),
+    };
+
+    if !is_complete {
+        // It fails only if the connection is already gone.
+        let _ = SockRef::from(&*plain).set_linger(Some(Duration::ZERO));
+    }
+}

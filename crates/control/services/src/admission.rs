@@ -1,0 +1,169 @@
+//! The admission step for services, for the applications that run them, and for the secrets that the platform keeps.
+
+use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
+use dujiang_api::service::{ServiceClassSpec, ServiceSpec};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::{Document, Kind, Object};
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_types::validation::join;
+
+use crate::members::callers;
+
+/// The number of members of a service outside the dev/test zone.
+const MEMBERS: usize = 3;
+
+pub(crate) struct ServiceAdmission;
+
+impl AdmissionStep for ServiceAdmission {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        let reader = &context.reader;
+        let old = request.old.as_ref();
+        let is_client = !request.by_controller;
+
+        match (request.kind.info.kind.as_str(), &mut request.new) {
+            (ServiceSpec::KIND, Some(new)) => complete(context, new, old),
+            (ApplicationSpec::KIND, Some(new)) => check_application(reader, new, old, is_client),
+            (ServiceSpec::KIND | ApplicationSpec::KIND, None) => {
+                old.map_or(Ok(()), |old| check_deletion(reader, old))
+            }
+            (ConfigSpec::KIND, _) if is_client => match reader.get::<ServiceSpec>(request.name) {
+                Some(service) => Err(managed(service.name())),
+                None => Ok(()),
+            },
+            (SecretSpec::KIND, new) => keep_reserved_secrets(new.as_mut(), old),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
+    document.typed().map_err(ApiError::internal)
+}
+
+fn managed(name: &str) -> ApiError {
+    rejected(format!(
+        "{name} belongs to the service of the same name; change or delete that service instead"
+    ))
+}
+
+/// Fills in the fields that a service's spec omits, and pins the class whose scripts the members will run.
+fn complete(
+    context: &AdmissionContext<'_>,
+    new: &mut Document,
+    old: Option<&Document>,
+) -> ApiResult<()> {
+    let reader = &context.reader;
+    let mut service = typed::<ServiceSpec>(new)?;
+    let old = old.map(typed::<ServiceSpec>).transpose()?;
+    let class = reader
+        .get::<ServiceClassSpec>(&service.spec.class)
+        .ok_or_else(|| ApiError::not_found(ServiceClassSpec::KIND, &service.spec.class))?;
+
+    let spec = &mut service.spec;
+    spec.complete(old.as_ref().map(|old| &old.spec), &class.spec);
+    if spec.data_centers.is_empty() {
+        let all: Vec<_> = reader.list::<DataCenterSpec>().collect();
+        let is_dev_test = context
+            .unguarded()
+            .unguarded_snapshot()
+            .is_in_zone(&service.metadata.scope, DEV_TEST);
+        let count = if is_dev_test || all.len() < MEMBERS {
+            1
+        } else {
+            MEMBERS
+        };
+        spec.data_centers = all
+            .iter()
+            .take(count)
+            .filter_map(|dc| dc.id().parse().ok())
+            .collect();
+    }
+
+    // Repeating a write with omitted fields changes nothing, although the input differs from the stored spec.
+    let is_changed = old.as_ref().is_none_or(|old| old.spec != *spec);
+    if is_changed {
+        spec.class_generation = Some(class.metadata.generation);
+    }
+    if let Some(old) = &old {
+        service.metadata.generation = old.metadata.generation + u64::from(old.spec != service.spec);
+    }
+
+    *new = service.to_document();
+    Ok(())
+}
+
+/// Refuses every change of a service's application, except the change that follows from the service.
+fn check_application(
+    reader: &Reader,
+    new: &Document,
+    old: Option<&Document>,
+    is_client: bool,
+) -> ApiResult<()> {
+    let service = reader.get::<ServiceSpec>(new.id());
+    let generation = &new.spec["service_generation"];
+    if service.is_none() && generation.is_null() || old.is_some_and(|old| old.spec == new.spec) {
+        return Ok(());
+    }
+
+    let follows_service = service.is_some_and(|service| {
+        *generation == service.metadata.generation
+            && old.is_none_or(|old| old.spec["service_generation"] != *generation)
+    });
+    if is_client || !follows_service {
+        return Err(managed(new.name()));
+    }
+    Ok(())
+}
+
+/// Refuses the deletion of a service's application, and of members that applications still use.
+fn check_deletion(reader: &Reader, old: &Document) -> ApiResult<()> {
+    if old.kind == ApplicationSpec::KIND {
+        if !old.spec["service_generation"].is_null() {
+            return Err(managed(old.name()));
+        }
+        if old.spec["members"].is_null() {
+            return Ok(());
+        }
+    }
+
+    let users = callers(reader.list_in::<ApplicationSpec>(old.scope()), old.name());
+    if users.is_empty() {
+        return Ok(());
+    }
+    Err(rejected(format!(
+        "{} is in use by {}; change or delete those first",
+        old.name(),
+        join(users.keys().map(|name| format!("applications/{name}")))
+    )))
+}
+
+/// Keeps the platform's entries of a `Secret` as they are stored, whatever a client writes.
+fn keep_reserved_secrets(new: Option<&mut Document>, old: Option<&Document>) -> ApiResult<()> {
+    let old = old.map(typed::<SecretSpec>).transpose()?;
+    let mut reserved = old.map(|old| old.spec.secrets).unwrap_or_default();
+    reserved.retain(|name, _| name.starts_with(RESERVED_SECRET_PREFIX));
+
+    let Some(new) = new else {
+        if reserved.is_empty() {
+            return Ok(());
+        }
+        return Err(rejected(
+            "the secret holds the credentials of a service; remove single keys with `dujiang secret unset`",
+        ));
+    };
+
+    let mut secret = typed::<SecretSpec>(new)?;
+    let secrets = &mut secret.spec.secrets;
+    secrets.retain(|name, _| !name.starts_with(RESERVED_SECRET_PREFIX));
+    secrets.extend(reserved);
+
+    *new = secret.to_document();
+    Ok(())
+}

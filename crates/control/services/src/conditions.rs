@@ -1,0 +1,154 @@
+//! Turns the reports of a service's members into the service's conditions.
+
+use dujiang_api::service::{ServiceLoss, ServiceMember, ServiceMemberState};
+use dujiang_api::{Condition, ConditionStatus};
+use jiff::Timestamp;
+
+use crate::observation::ObservedMember;
+
+/// The status of a condition, with its reason.
+pub(crate) type Verdict = (ConditionStatus, String);
+
+/// Builds a condition, which keeps its time from `old` while its status is unchanged.
+pub(crate) fn condition(
+    old: &[Condition],
+    kind: &str,
+    verdict: Verdict,
+    now: Timestamp,
+) -> Condition {
+    let (status, reason) = verdict;
+    let unchanged = old
+        .iter()
+        .find(|old| old.kind == kind && old.status == status);
+
+    Condition {
+        kind: kind.to_owned(),
+        status,
+        reason,
+        since: unchanged.map_or(now, |old| old.since),
+    }
+}
+
+/// Describes a member for the service's status.
+pub(crate) fn describe(member: &ObservedMember) -> ServiceMember {
+    let has_failed = member
+        .instance
+        .as_ref()
+        .is_some_and(|instance| instance.pid.is_none());
+    let state = match member.report().map(|report| &report.health) {
+        Some(health) if health.serves(true) => ServiceMemberState::Writer,
+        Some(health) if health.serves(false) => ServiceMemberState::Ready,
+        None if !has_failed => ServiceMemberState::Unknown,
+        _ => ServiceMemberState::NotReady,
+    };
+
+    ServiceMember {
+        name: member.name.clone(),
+        dc: member.placement.dc.clone(),
+        host: member.placement.host.clone(),
+        state,
+        reason: member.reason().to_owned(),
+    }
+}
+
+fn fault(member: &ServiceMember) -> String {
+    format!("{}: {}", member.name, member.reason)
+}
+
+/// Judges whether a write of an application can commit.
+pub(crate) fn ready(
+    members: &[ServiceMember],
+    single_writer: bool,
+    is_initialized: bool,
+) -> Verdict {
+    let find = |state| members.iter().find(|member| member.state == state);
+    let writer = find(ServiceMemberState::Writer);
+    let follower = find(ServiceMemberState::Ready);
+
+    match (writer, follower) {
+        _ if !is_initialized => {
+            let starting = members.iter().find(|member| !member.reason.is_empty());
+            let reason = starting.map_or_else(|| "the members are starting".to_owned(), fault);
+            (ConditionStatus::False, reason)
+        }
+        (Some(writer), _) => (
+            ConditionStatus::True,
+            format!("{} accepts writes", writer.name),
+        ),
+        (None, Some(_)) if !single_writer => {
+            (ConditionStatus::True, "writes can commit".to_owned())
+        }
+        // A silent member may be the writer, unless every member that answers says that nothing can commit.
+        (None, _) => {
+            let unready = find(ServiceMemberState::NotReady);
+            match (find(ServiceMemberState::Unknown), unready) {
+                (Some(silent), _) if follower.is_some() || unready.is_none() => {
+                    (ConditionStatus::Unknown, fault(silent))
+                }
+                (_, Some(unready)) => (ConditionStatus::False, fault(unready)),
+                _ => (ConditionStatus::False, "no member is the writer".to_owned()),
+            }
+        }
+    }
+}
+
+/// Judges whether the service survives the loss of a data center, and says what a failure can lose.
+pub(crate) fn replicated(members: &[ServiceMember], loss: &ServiceLoss) -> Verdict {
+    if members.len() < 2 {
+        let reason = "the service has one member, so the loss of its host loses everything since the last backup";
+        return (ConditionStatus::False, reason.to_owned());
+    }
+
+    match members.iter().find(|member| !member.reason.is_empty()) {
+        Some(member) => (ConditionStatus::False, fault(member)),
+        None => (
+            ConditionStatus::True,
+            format!(
+                "all members have caught up. The loss of a data center loses: {} The loss of a region loses: {}",
+                loss.data_center, loss.region
+            ),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ConditionStatus::{False, True};
+    use ServiceMemberState::{NotReady, Ready, Unknown, Writer};
+
+    use super::*;
+
+    #[test]
+    fn is_ready_only_if_a_member_admits_applications() {
+        for (states, single_writer, is_initialized, expected) in [
+            ([Writer, Ready, Unknown], true, true, True),
+            ([Writer, Ready, Ready], true, false, False),
+            ([Ready, Ready, Ready], true, true, False),
+            ([Ready, Ready, NotReady], false, true, True),
+            (
+                [Unknown, Ready, Ready],
+                true,
+                true,
+                ConditionStatus::Unknown,
+            ),
+            (
+                [Unknown, Unknown, Unknown],
+                false,
+                true,
+                ConditionStatus::Unknown,
+            ),
+            ([Unknown, Unknown, NotReady], true, true, False),
+        ] {
+            let members = states.map(|state| ServiceMember {
+                name: "orders-0".to_owned(),
+                dc: "a".parse().unwrap(),
+                host: None,
+                state,
+                reason: String::new(),
+            });
+
+            let (status, _) = ready(&members, single_writer, is_initialized);
+            assert_eq!(status, expected, "{states:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The controller of clustered applications: creates their secret, lists their callers, and records their first start.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_api::member_set::CLUSTER_SECRET;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::settings::ConfigSpec;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
+use uuid::Uuid;
+
+use crate::keys::{add_secret, read_secret};
+use crate::observation::{ObservedMember, observe};
+
+/// How often the reports of a new cluster are examined, until all its members have been ready.
+const START_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The controller of applications with members. Its queue keys are application ids.
+pub(crate) struct Members;
+
+impl Controller for Members {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        let has_members = |application: &&Application| application.spec.members.is_some();
+        if event.is_resync() {
+            let cache = cluster.unguarded_snapshot();
+            let clustered = cache.applications.values().filter(has_members);
+            queue.add_all(clustered.map(Application::id));
+        }
+
+        for application in event.versions::<ApplicationSpec>() {
+            let used = application.declared_uses().into_keys();
+            queue.add_all(used.map(|name| application.scope().id_of(name)));
+        }
+        let written = event.written::<ApplicationSpec>().filter(has_members);
+        queue.add_all(written.map(Application::id));
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.unguarded_snapshot();
+        let Some(stored) = cache
+            .get::<ApplicationSpec>(id)
+            .filter(|application| application.is_active())
+        else {
+            return Ok(Action::Done);
+        };
+        let Some(set) = &stored.status.members else {
+            return Ok(Action::Done);
+        };
+
+        // Members start once they have the secret, so a service gets the secret only after its parameters.
+        let lacks_parameters =
+            stored.spec.service_generation.is_some() && cache.get::<ConfigSpec>(id).is_none();
+        if !lacks_parameters && read_secret(cluster, stored, CLUSTER_SECRET)?.is_none() {
+            let secret = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
+            add_secret(cluster, stored, CLUSTER_SECRET, &secret).await?;
+        }
+
+        let mut next = set.clone();
+        next.callers = callers(
+            cache.list_in::<ApplicationSpec>(stored.scope()),
+            stored.name(),
+        );
+        next.is_initialized = set.is_initialized
+            || observe(cluster, stored)
+                .iter()
+                .all(ObservedMember::is_synced);
+
+        let action = if next.is_initialized {
+            Action::Done
+        } else {
+            Action::RequeueAfter(START_INTERVAL)
+        };
+        if next != *set {
+            let mut application = stored.clone();
+            application.status.members = Some(next);
+            cluster.save(application).await?;
+        }
+        Ok(action)
+    }
+}
+
+/// The UID of each application among `neighbors` that uses the service `name`, by the application's name.
+pub(crate) fn callers<'a>(
+    neighbors: impl Iterator<Item = &'a Application>,
+    name: &str,
+) -> BTreeMap<String, String> {
+    neighbors
+        .filter(|neighbor| neighbor.metadata.deleted_at.is_none())
+        .filter(|neighbor| {
+            neighbor
+                .declared_uses()
+                .into_keys()
+                .any(|used| used == name)
+        })
+        .map(|caller| (caller.name().to_owned(), caller.metadata.uid.clone()))
+        .collect()
+}

@@ -1,0 +1,142 @@
+//! The `backup-service` workflow: backs up a service, tests the restore, and then removes the expired backups.
+
+use dujiang_access::Action;
+use dujiang_api::bucket::FileBackup;
+use dujiang_api::member_set::DataScript;
+use dujiang_api::operation::Operation;
+use dujiang_api::service::{BackupService, Service};
+use dujiang_assignment::member_task::MemberAction;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
+use dujiang_databases::file_backups::{self, BACKUPS_MAX};
+use dujiang_types::AppId;
+use dujiang_workflow::{Progress, Step};
+use serde::{Deserialize, Serialize};
+
+use super::task::{self, COPY_TIMEOUT_S, Outcome};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BackupStep {
+    BackUp,
+    Expire,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct BackupState {
+    backup: Option<FileBackup>,
+    /// The backups that the service no longer lists, and that the step `expire` removes from the repository.
+    expired: Vec<FileBackup>,
+}
+
+pub(super) struct BackupWorkflow;
+
+impl Workflow for BackupWorkflow {
+    type Params = BackupService;
+    type Step = BackupStep;
+    type State = BackupState;
+
+    const STEPS: &'static [Step<BackupStep>] = &[
+        Step::new(BackupStep::BackUp, "backup").timeout_s(COPY_TIMEOUT_S),
+        Step::new(BackupStep::Expire, "expire").timeout_s(COPY_TIMEOUT_S),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::ApplicationsBackup);
+    const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, params: &BackupService) -> Vec<Lock> {
+        vec![task::lock(&params.service)]
+    }
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &BackupService) -> ApiResult<Admission> {
+        let service =
+            task::require_script(&ctx.cluster, &params.service, DataScript::Backup).await?;
+        file_backups::repository(&ctx.cluster)?;
+        check_room(&service)?;
+
+        Ok(Admission::harmless(format!(
+            "back up the service {}",
+            service.name()
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &BackupService,
+        step: BackupStep,
+        operation: &mut Operation,
+        state: &mut BackupState,
+    ) -> ApiResult<Progress> {
+        let cluster = &ctx.cluster.clone();
+        if step == BackupStep::Expire {
+            if state.expired.is_empty() {
+                return Ok(Progress::Done);
+            }
+
+            let action = MemberAction::Forget(state.expired.clone());
+            return match task::poll(cluster, operation, &params.service, action).await? {
+                Outcome::Running => Ok(Progress::Waiting),
+                Outcome::Succeeded(_) => Ok(Progress::Done),
+                Outcome::Failed(cause) => Err(rejected(cause)),
+            };
+        }
+
+        let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
+            return Ok(Progress::Waiting);
+        };
+        let oldest =
+            cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
+        let backups = &mut service.status.backups;
+        state.backup = backups.last().cloned();
+        state.expired = backups
+            .extract_if(.., |backup| backup.time < oldest)
+            .collect();
+
+        ctx.txn.save(&service)?;
+        Ok(Progress::Done)
+    }
+}
+
+/// Fails if the service has so many backups that a user cannot add another. Backups expire only by age, so that no user
+/// can displace the good backups with new ones.
+pub(super) fn check_room(service: &Service) -> ApiResult<()> {
+    if service.status.backups.len() >= BACKUPS_MAX {
+        return Err(rejected(format!(
+            "the service has {BACKUPS_MAX} backups; wait until the oldest expires"
+        )));
+    }
+    Ok(())
+}
+
+/// Starts or polls a backup. Once the backup has passed its test restore, returns the service with the backup at the end
+/// of its list, for the caller to store.
+pub(super) async fn take_backup(
+    ctx: &Context,
+    id: &AppId,
+    operation: &mut Operation,
+) -> ApiResult<Option<Service>> {
+    let cluster = &ctx.cluster;
+    let outcome = task::poll(cluster, operation, id, MemberAction::BackUp).await?;
+    let mut service = task::require_script(cluster, id, DataScript::Backup).await?;
+
+    match outcome {
+        Outcome::Running => Ok(None),
+        Outcome::Failed(cause) => Err(task::backup_failure(cluster, service, cause).await),
+        Outcome::Succeeded(outcome) => {
+            let backup = outcome
+                .backup
+                .ok_or_else(|| rejected("the host has reported no backup"))?;
+            let reason = format!(
+                "backup {} has passed a test restore: {}",
+                backup.id, outcome.summary
+            );
+            operation.status.log("verified", reason, cluster.now());
+
+            service.status.backups.push(backup);
+            service.status.backup_failure = None;
+            Ok(Some(service))
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! The operations on services and on the members of applications.
+
+mod backup;
+mod import;
+mod recover;
+mod replace;
+mod restore;
+mod task;
+
+use dujiang_control_core::Extensions;
+
+pub(crate) fn register(extensions: &mut Extensions) {
+    let workflows = &mut extensions.workflows;
+    workflows.register::<backup::BackupWorkflow>();
+    workflows.register::<restore::RestoreWorkflow>();
+    workflows.register::<import::ImportWorkflow>();
+    workflows.register::<replace::ReplaceWorkflow>();
+    workflows.register::<recover::RecoverWorkflow>();
+
+    import::routes(&mut extensions.routes);
+}

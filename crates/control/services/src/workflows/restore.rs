@@ -1,0 +1,127 @@
+//! The `restore-service` workflow: tests a backup, saves the current data, and only then replaces that data.
+
+use dujiang_access::Action;
+use dujiang_api::bucket::FileBackup;
+use dujiang_api::member_set::DataScript;
+use dujiang_api::operation::Operation;
+use dujiang_api::service::{RestoreService, Service};
+use dujiang_assignment::member_task::MemberAction;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
+use dujiang_workflow::{Progress, Step};
+
+use super::backup::{check_room, take_backup};
+use super::task::{self, COPY_TIMEOUT_S, Outcome};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreStep {
+    Verify,
+    SaveCurrent,
+    Restore,
+}
+
+pub(super) struct RestoreWorkflow;
+
+impl Workflow for RestoreWorkflow {
+    type Params = RestoreService;
+    type Step = RestoreStep;
+    type State = ();
+
+    const STEPS: &'static [Step<RestoreStep>] = &[
+        Step::new(RestoreStep::Verify, "verify").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RestoreStep::SaveCurrent, "backup").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RestoreStep::Restore, "restore")
+            .timeout_s(COPY_TIMEOUT_S)
+            .point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    fn locks(_: &ResourceCache, params: &RestoreService) -> Vec<Lock> {
+        vec![task::lock(&params.service)]
+    }
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &RestoreService) -> ApiResult<Admission> {
+        let service =
+            task::require_script(&ctx.cluster, &params.service, DataScript::Restore).await?;
+        let FileBackup { id, time, .. } = find_backup(&service, &params.backup)?;
+        let name = service.name();
+
+        Ok(Admission::new(if params.discard_current {
+            format!(
+                "replace the data of {name} by the backup {id} of {time}, and discard the current data"
+            )
+        } else {
+            check_room(&service)?;
+            format!("replace the data of {name} by the backup {id} of {time}")
+        }))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RestoreService,
+        step: RestoreStep,
+        operation: &mut Operation,
+        (): &mut (),
+    ) -> ApiResult<Progress> {
+        if step == RestoreStep::SaveCurrent {
+            return save_current(ctx, params, operation).await;
+        }
+
+        let cluster = &ctx.cluster;
+        let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
+        let backup = find_backup(&service, &params.backup)?.clone();
+        let (action, event) = if step == RestoreStep::Verify {
+            (MemberAction::Verify(backup), "verified")
+        } else {
+            (MemberAction::Restore(backup), "completed")
+        };
+
+        match task::poll(cluster, operation, &params.service, action).await? {
+            Outcome::Running => return Ok(Progress::Waiting),
+            Outcome::Succeeded(outcome) => {
+                operation.status.log(event, outcome.summary, cluster.now())
+            }
+            Outcome::Failed(cause) if step == RestoreStep::Verify => {
+                return Err(task::backup_failure(cluster, service, cause).await);
+            }
+            // There is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
+            Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
+        }
+        Ok(Progress::Done)
+    }
+}
+
+fn find_backup<'a>(service: &'a Service, id: &str) -> ApiResult<&'a FileBackup> {
+    let mut backups = service.status.backups.iter();
+    backups.find(|backup| backup.id == id).ok_or_else(|| {
+        rejected(format!(
+            "{} has no backup {id}; `dujiang service backups` lists its backups",
+            service.name()
+        ))
+    })
+}
+
+/// Backs up the data that the restore will replace, so that another restore can undo this one.
+async fn save_current(
+    ctx: &mut Context,
+    params: &RestoreService,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    if params.discard_current {
+        return Ok(Progress::Done);
+    }
+    let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
+        return Ok(Progress::Waiting);
+    };
+
+    if let Some(backup) = service.status.backups.last_mut() {
+        backup.replaced_at = Some(ctx.cluster.now());
+        let reason = format!("to undo this restore, restore the backup {}", backup.id);
+        operation.status.log("saved", reason, ctx.cluster.now());
+    }
+    ctx.txn.save(&service)?;
+    Ok(Progress::Done)
+}

@@ -1,0 +1,150 @@
+//! Runs one of a member's data scripts for an operation, on the host of a member that can commit.
+
+use dujiang_api::member_set::DataScript;
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::service::{Service, ServiceSpec};
+use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Lock, wait};
+use dujiang_databases::file_backups;
+use dujiang_hosts::tasks;
+use dujiang_types::AppId;
+use dujiang_types::versioned_secret::VersionedSecret;
+use jiff::SignedDuration;
+
+use crate::observation::{ObservedMember, observe};
+
+/// The timeout of a step that copies all data of a service, in seconds.
+pub(super) const COPY_TIMEOUT_S: u64 = 12 * 3_600;
+/// How long a step waits for a member that can run its script.
+const MEMBER_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
+
+/// The lock that lets one operation at a time read or replace a service's data.
+pub(super) fn lock(service: &AppId) -> Lock {
+    Lock::exclusive("service-data", service.as_str())
+}
+
+/// Reads a service. Fails if the service is deleted, or if its class has no such script.
+pub(super) async fn require_script(
+    cluster: &Cluster,
+    id: &AppId,
+    script: DataScript,
+) -> ApiResult<Service> {
+    let service = cluster.require::<ServiceSpec>(id.as_str()).await?;
+    require_live(&service.metadata)?;
+
+    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
+    let members = application.spec.members.unwrap_or_default();
+    if members.scripts.command(script).is_empty() {
+        return Err(rejected(format!(
+            "the class {} does not support this operation",
+            service.spec.class
+        )));
+    }
+    Ok(service)
+}
+
+/// The state of a script's task.
+pub(super) enum Outcome {
+    Running,
+    Succeeded(MemberOutcome),
+    Failed(String),
+}
+
+/// Starts or polls the task that performs `action` for the operation's current step. The task never changes its host,
+/// because the script might still be running on the first host.
+pub(super) async fn poll(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    id: &AppId,
+    action: MemberAction,
+) -> ApiResult<Outcome> {
+    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
+    let step = operation
+        .status
+        .step
+        .clone()
+        .ok_or_else(|| rejected("the operation is not running"))?;
+    let members = observe(cluster, &application);
+
+    let member = match tasks::host_of_part(cluster, operation, &step.name).await? {
+        Some(host) => members
+            .iter()
+            .find(|member| member.placement.host.as_ref() == Some(&host)),
+        None => members
+            .iter()
+            .find(|member| can_run_scripts(&application, member)),
+    };
+    let target = member.and_then(|member| {
+        Some((
+            member.placement.host.as_ref()?,
+            member.placement.address?,
+            member.placement.volume,
+        ))
+    });
+    let Some((host, address, volume)) = target else {
+        if step.since + MEMBER_TIMEOUT < cluster.now() {
+            return Ok(Outcome::Failed(
+                "no member can run the script; start the operation again once the service is ready"
+                    .to_owned(),
+            ));
+        }
+        wait(operation, "waiting for a ready member", cluster.now());
+        return Ok(Outcome::Running);
+    };
+
+    let repository = match action {
+        MemberAction::Import { .. } => None,
+        _ => Some(file_backups::repository(cluster)?),
+    };
+    let work = Work::Member(Box::new(MemberTask {
+        application: id.clone(),
+        uid: application.metadata.uid.clone(),
+        address,
+        volume,
+        repository,
+        passwords: VersionedSecret::default(),
+        action,
+    }));
+
+    Ok(match tasks::poll_part(cluster, operation, &step.name, &step.name, host, work).await? {
+        TaskState::Succeeded(result) => Outcome::Succeeded(serde_json::from_value(result).map_err(ApiError::internal)?),
+        TaskState::Failed(cause) => Outcome::Failed(cause),
+        TaskState::Blocked(_) if tasks::is_lost(cluster, host) => Outcome::Failed(
+            "the member's host is unreachable, so the outcome is unknown; check the service, and start the operation again".to_owned(),
+        ),
+        TaskState::Blocked(_) | TaskState::Running(_) => Outcome::Running,
+    })
+}
+
+/// Whether a member can commit. A member that is locked against applications counts, so that a restore can be repeated.
+fn can_run_scripts(application: &Application, member: &ObservedMember) -> bool {
+    let single_writer = application
+        .spec
+        .members
+        .as_ref()
+        .is_some_and(|spec| spec.single_writer);
+    member
+        .report()
+        .is_some_and(|report| report.health.ready && (report.health.writer || !single_writer))
+}
+
+/// Records in the service's status why a backup or a test restore has failed, and returns the error for the step.
+pub(super) async fn backup_failure(
+    cluster: &Cluster,
+    mut service: Service,
+    cause: String,
+) -> ApiError {
+    // A failed step discards its transaction, so this write cannot be part of it.
+    if service.status.backup_failure.as_ref() != Some(&cause) {
+        service.status.backup_failure = Some(cause.clone());
+        if let Err(error) = cluster.save(service).await {
+            return error;
+        }
+    }
+    rejected(cause)
+}

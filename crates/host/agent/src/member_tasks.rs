@@ -1,0 +1,184 @@
+//! Runs the tasks that connect a member's data scripts to a restic repository, or to a user's dump.
+
+use std::io;
+use std::time::Duration;
+
+use dujiang_api::bucket::FileBackup;
+use dujiang_api::member_set::DataScript;
+use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
+use dujiang_client::tasks::{TaskError, TaskHandle};
+use dujiang_members::{Purpose, Request, Tunnel, open, run_script};
+use dujiang_pki::{AllowedPeers, Connector, Role};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, empty};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::dumps;
+use crate::shared::Shared;
+use crate::volume::Restic;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The name of the only file in a service's restic snapshot.
+const BACKUP_FILE: &str = "backup";
+
+/// Runs a member's task, until the task is done or withdrawn.
+pub(crate) async fn run(
+    shared: &Shared,
+    request: &MemberTask,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let member = LocalMember { shared, request };
+    let withdrawn = async {
+        while task.is_assigned() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        result = Box::pin(member.execute(task)) => Ok(json!(result?)),
+        () = withdrawn => Err("the task was withdrawn".into()),
+    }
+}
+
+struct LocalMember<'a> {
+    shared: &'a Shared,
+    request: &'a MemberTask,
+}
+
+impl LocalMember<'_> {
+    async fn execute(&self, task: &TaskHandle) -> Result<MemberOutcome, TaskError> {
+        let summary = match &self.request.action {
+            MemberAction::BackUp => return Ok(Box::pin(self.back_up()).await?),
+            MemberAction::Verify(backup) => self.read_backup(DataScript::Verify, backup).await?,
+            MemberAction::Restore(backup) => self.read_backup(DataScript::Restore, backup).await?,
+            MemberAction::Forget(backups) => {
+                for backup in backups {
+                    self.restic(backup.key_version)?.forget(&backup.id).await?;
+                }
+                String::new()
+            }
+            MemberAction::Import { sha256, .. } => {
+                let parent = self.shared.options.member_volumes_dir(&self.request.uid);
+                let spool = dumps::receive(self.shared, &parent, sha256, task).await?;
+                let dump = tokio::fs::File::open(spool.file()).await?;
+                self.feed(DataScript::Import, dump, async { Ok(()) })
+                    .await?
+            }
+        };
+
+        Ok(MemberOutcome {
+            backup: None,
+            summary,
+        })
+    }
+
+    fn restic(&self, key_version: u32) -> io::Result<Restic> {
+        let request = self.request;
+        let repository = request
+            .repository
+            .as_ref()
+            .ok_or(io::ErrorKind::InvalidInput)?;
+        Restic::open(repository, &request.uid, &request.passwords, key_version)
+    }
+
+    async fn start(&self, script: DataScript) -> io::Result<Tunnel> {
+        let members = AllowedPeers::roles(&[Role::Application]);
+        let connector =
+            Connector::new(&self.shared.options.identity, members).map_err(io::Error::other)?;
+        let request = Request {
+            volume: self.request.volume,
+            peer: None,
+            purpose: Purpose::Run(script),
+        };
+
+        open(&connector, self.request.address, &self.request.uid, request).await
+    }
+
+    /// Stores the output of the `backup` script, and keeps the snapshot only if the `verify` script can restore it.
+    async fn back_up(&self) -> io::Result<MemberOutcome> {
+        let key_version = self.request.passwords.active().number;
+        let restic = self.restic(key_version)?;
+        restic.prepare().await?;
+
+        let time = Timestamp::now();
+        let tunnel = self.start(DataScript::Backup).await?;
+        let mut bytes = 0;
+        let count = &mut bytes;
+        let id = restic
+            .back_up(BACKUP_FILE, |mut input| async move {
+                *count = run_script(tunnel, empty(), async { Ok(()) }, &mut input).await?;
+                Ok(())
+            })
+            .await?;
+
+        let backup = FileBackup {
+            id,
+            time,
+            bytes,
+            replaced_at: None,
+            key_version,
+        };
+        match self.read_backup(DataScript::Verify, &backup).await {
+            Ok(summary) => Ok(MemberOutcome {
+                backup: Some(backup),
+                summary,
+            }),
+            Err(error) => {
+                // The first error is the more useful one.
+                let _ = restic.forget(&backup.id).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Passes a backup to a script, which sees the end of its input only if restic has found no damage.
+    async fn read_backup(&self, script: DataScript, backup: &FileBackup) -> io::Result<String> {
+        let restic = self.restic(backup.key_version)?;
+        let (output_sender, output) = oneshot::channel();
+        let (confirm, confirmed) = oneshot::channel();
+
+        let dump = async {
+            let pass_on = |output| async {
+                output_sender
+                    .send(output)
+                    .map_err(|_| io::ErrorKind::BrokenPipe.into())
+            };
+            restic.dump(&backup.id, BACKUP_FILE, pass_on).await?;
+            confirm
+                .send(())
+                .map_err(|()| io::ErrorKind::BrokenPipe.into())
+        };
+        let feed = async {
+            let output = output.await.map_err(io::Error::other)?;
+            self.feed(script, output, async {
+                confirmed.await.map_err(io::Error::other)
+            })
+            .await
+        };
+
+        // If restic fails, its message takes precedence over the missing confirmation.
+        let ((), summary) = tokio::try_join!(biased; dump, feed)?;
+        Ok(summary)
+    }
+
+    /// Runs a script on `input`, and returns the script's summary.
+    async fn feed(
+        &self,
+        script: DataScript,
+        input: impl AsyncRead + Unpin,
+        confirmed: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<String> {
+        // The sidecar shortens the output of every script except `backup`.
+        let mut summary = Vec::new();
+        run_script(self.start(script).await?, input, confirmed, &mut summary).await?;
+
+        let text = String::from_utf8_lossy(&summary);
+        Ok(text
+            .split(char::is_control)
+            .filter(|line| !line.is_empty())
+            .collect::<Vec<_>>()
+            .join("; "))
+    }
+}

@@ -1,0 +1,105 @@
+//! Runs a member's scripts in the sandbox of its server.
+
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::variables::Variables;
+use dujiang_service::sandbox::Sandbox;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::{Child, ChildStderr, Command};
+use tokio::time::timeout;
+
+/// The most output that is read from a script whose output is not streamed, in bytes.
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+/// The number of bytes at the end of a script's standard error that are kept.
+const ERRORS_BYTES_MAX: usize = 4 << 10;
+/// The longest message of a script that reaches the control plane, in characters.
+pub(super) const MESSAGE_CHARS_MAX: usize = 400;
+
+/// Starts commands with the sandbox and the variables of the member's server.
+pub(crate) struct Scripts {
+    sandbox: Arc<Sandbox>,
+    variables: Variables,
+}
+
+impl Scripts {
+    pub(crate) fn new(sandbox: Arc<Sandbox>, variables: Variables) -> Self {
+        Self { sandbox, variables }
+    }
+
+    /// Starts a script whose three standard streams are pipes. Dropping the child kills all processes of the script.
+    pub(super) fn spawn(&self, script: &[String]) -> io::Result<Child> {
+        let (program, args) = script
+            .split_first()
+            .ok_or_else(|| io::Error::other("the service has no such script"))?;
+
+        Command::from(self.sandbox.command(program, &self.variables))
+            .args(args)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+    }
+
+    /// Runs a script without input for at most `limit`, and returns its output. The error has the script's message.
+    pub(super) async fn run(&self, script: &[String], limit: Duration) -> io::Result<String> {
+        let mut child = self.spawn(script)?;
+        drop(child.stdin.take());
+        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let errors = child.stderr.take();
+
+        let finished = async {
+            let (text, ()) = tokio::try_join!(read_output(output), finish(&mut child, errors))?;
+            Ok(text)
+        };
+        timeout(limit, finished).await.unwrap_or_else(|_| {
+            Err(io::Error::other(format!(
+                "the script has not finished within {} seconds",
+                limit.as_secs()
+            )))
+        })
+    }
+}
+
+async fn read_output(output: impl AsyncRead + Unpin) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    output
+        .take(OUTPUT_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Waits until a script and all its processes have ended. If the script has failed, the error is its last line on
+/// standard error.
+pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>) -> io::Result<()> {
+    let mut errors = errors.ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut tail = Vec::new();
+    let mut buffer = vec![0; ERRORS_BYTES_MAX];
+    while let length @ 1.. = errors.read(&mut buffer).await? {
+        tail.extend_from_slice(&buffer[..length]);
+        tail.drain(..tail.len().saturating_sub(ERRORS_BYTES_MAX));
+    }
+
+    let status = child.wait().await?;
+    if status.success() {
+        return Ok(());
+    }
+
+    let text = String::from_utf8_lossy(&tail);
+    Err(io::Error::other(match text.trim().lines().last() {
+        Some(line) => printable(line, MESSAGE_CHARS_MAX),
+        None => format!("the script has ended with {status}"),
+    }))
+}
+
+/// Shortens a script's text to `chars_max` characters, and removes the control characters that could affect a terminal.
+pub(super) fn printable(text: &str, chars_max: usize) -> String {
+    text.chars()
+        .filter(|character| !character.is_control())
+        .take(chars_max)
+        .collect()
+}
