@@ -2,13 +2,18 @@
 
 use std::net::SocketAddr;
 
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::browser::signed_in;
+use dujiang_harness::fake_hosts;
 use dujiang_harness::server::{TestServer, problem, unit};
 use dujiang_harness::tenants::{id, make_cloud, put, send};
 use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
 use serde_json::json;
+
+use crate::apiserver::deletion::{WEB, web};
 
 async fn start() -> (TestServer, SocketAddr) {
     let mut server = TestServer::with_platform().await;
@@ -338,4 +343,45 @@ async fn outbound_access_needs_a_platform_approver_and_a_foreign_address() {
 
     let moved = json!({"spec": registered("203.0.113.7")});
     assert_eq!(server.try_put(neighbor, &moved).await.status(), 409);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn outbound_access_never_reaches_an_address_that_a_host_reports() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    let hosts = fake_hosts::start(&server).await;
+
+    let mut application = web("web.localhost");
+    application["spec"]["database"] = json!(false);
+    server.put(WEB, &application).await;
+    let system =
+        json!({"spec": {"address": "203.0.113.7", "health_port": 443, "outbound_only": true}});
+    server
+        .put("/v1/externalsystems/sms?scope=emei/web/dev", &system)
+        .await;
+
+    let is_open = |cache: &ResourceCache| {
+        let application = cache.get::<ApplicationSpec>(&id("emei/web/dev/web"));
+        !application.unwrap().status.flows.egress.is_empty()
+    };
+    let report = |address: [u8; 4]| {
+        let mut world = hosts.world.state();
+        world
+            .addresses
+            .insert("b".parse().unwrap(), [address.into()].into());
+    };
+    hosts.until(&server, "open", &is_open).await;
+
+    report([203, 0, 113, 7]);
+    hosts
+        .until(&server, "suspended", &|cache| !is_open(cache))
+        .await;
+    let second = server
+        .try_put("/v1/externalsystems/mail?scope=emei/web/dev", &system)
+        .await;
+    assert_eq!(second.status(), 409);
+
+    report([203, 0, 113, 8]);
+    hosts.until(&server, "open again", &is_open).await;
 }

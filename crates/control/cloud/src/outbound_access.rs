@@ -104,7 +104,12 @@ fn check_destination(reader: &Reader, system: &Object<ExternalSystemSpec>) -> Ap
         .filter(|other| other.scope() != system.scope())
         .flat_map(reserved_networks)
         .any(|reserved| overlap(reserved, network));
-    if is_reserved {
+
+    // A host's reported addresses reserve nothing in `check_reservation`, because no write can refuse them.
+    let exposes_host = reader
+        .list::<HostSpec>()
+        .any(|host| system.spec.exposes(host));
+    if is_reserved || exposes_host {
         return Err(rejected(format!(
             "{network} is used by the platform or by another environment; ask for a flow rule instead"
         )));

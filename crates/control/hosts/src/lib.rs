@@ -1,6 +1,7 @@
 //! The control plane's side of host assignments: what each host is sent, the tasks that it runs, and where application
 //! instances and durable caches are placed (ADR 0079, ADR 0086).
 
+mod addresses;
 mod buckets;
 mod caches;
 mod catalog;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use dujiang_control_core::Extensions;
 use dujiang_pki::KeyName;
 
+use crate::addresses::AddressRecorder;
 use crate::buckets::BucketController;
 use crate::caches::CacheController;
 use crate::collector::TaskCollector;
@@ -52,6 +54,7 @@ pub fn register(extensions: &mut Extensions, keys: AssignmentKeys) {
         extensions.key_consumers.push(Arc::new(KeyDelivery(name)));
     }
 
+    extensions.controller(AddressRecorder::SETTINGS, |_| AddressRecorder);
     extensions.controller(TaskCollector::SETTINGS, |_| TaskCollector);
     extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
     extensions.controller(CacheController::SETTINGS, |_| CacheController::default());

@@ -113,6 +113,10 @@ pub struct HostStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub store_resumed_at: Option<Timestamp>,
+    /// The host's IPv4 addresses besides `spec.address`, as its agent last reported them. Outbound access cannot reach them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub other_addresses: Vec<std::net::Ipv4Addr>,
 }
 
 /// The maintenance phase of a host, such as active, cordoned or drained. The phase determines whether the host accepts

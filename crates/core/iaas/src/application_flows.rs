@@ -9,7 +9,8 @@ use dujiang_types::{Code, Problem};
 
 use crate::database_proxies::{self, DATABASE_PORT};
 use crate::flow::{
-    FlowVerdict, Peer, Rule, active_rules, destinations, grants, nat_addresses, resolve, systems,
+    FlowVerdict, Peer, Rule, SUSPENDED, active_rules, destinations, grants, is_suspended,
+    nat_addresses, resolve, systems,
 };
 use crate::inventory::Inventory;
 use crate::kinds::{Endpoint, ExternalSystemSpec, Protocol};
@@ -246,6 +247,7 @@ pub fn check(
 
         return Ok(match found {
             Some((_, rule)) => FlowVerdict::granted(rule, from),
+            None if is_suspended(inventory, system) => FlowVerdict::new(false, SUSPENDED),
             None => FlowVerdict::without_rule(from, to, protocol, port),
         });
     }

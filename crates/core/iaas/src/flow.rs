@@ -112,14 +112,26 @@ fn system_specs<'a>(
     inventory: &'a Inventory,
     endpoint: &'a Endpoint,
 ) -> Vec<&'a ExternalSystemSpec> {
-    match resolve(inventory, endpoint) {
+    let mut systems = match resolve(inventory, endpoint) {
         Some(Peer::Environment) => within(&inventory.external_systems, &endpoint.environment)
             .map(|system| &system.spec)
             .collect(),
         Some(Peer::System(system)) => vec![system],
         _ => Vec::new(),
-    }
+    };
+
+    systems.retain(|system| !is_suspended(inventory, system));
+    systems
 }
+
+/// Whether outbound access allows nothing at present, because a host has gained one of its addresses since the approval.
+pub fn is_suspended(inventory: &Inventory, system: &ExternalSystemSpec) -> bool {
+    system.outbound_only && inventory.hosts.values().any(|host| system.exposes(host))
+}
+
+/// The explanation for a system that [`is_suspended`].
+pub const SUSPENDED: &str =
+    "the outbound access is suspended, because the platform now uses one of its addresses";
 
 /// The addresses from which the connections of an endpoint's machines leave their networks.
 pub(crate) fn nat_addresses(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {

@@ -1,6 +1,7 @@
 //! Carries out the tasks of the host's assignment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,6 +134,10 @@ impl Executor for HostExecutor {
                 Ok(Value::Null)
             }),
         }
+    }
+
+    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
+        crate::host_addresses::current()
     }
 
     fn storage(&self) -> Option<Arc<StorageReport>> {

@@ -21,6 +21,7 @@ mod faults;
 #[cfg(test)]
 mod fixtures;
 mod handle;
+mod host_addresses;
 mod host_key;
 mod host_stats;
 mod instances;

@@ -1,7 +1,8 @@
 //! The fake host's watches and reports, with the real agent's and gateway's certificates and intervals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -462,6 +463,11 @@ impl Executor for HostState {
         task: &'a TaskHandle,
     ) -> BoxFuture<'a, Result<Value, TaskError>> {
         Box::pin(self.run_task(work, task))
+    }
+
+    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
+        let world = self.options.world.state();
+        world.addresses.get(&self.options.name).cloned()
     }
 
     fn storage(&self) -> Option<Arc<StorageReport>> {

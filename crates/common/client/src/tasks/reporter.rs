@@ -70,21 +70,24 @@ impl WorkReporter {
         }
     }
 
-    /// Refreshes the report from the current task states, databases and storage. Returns whether the report has
-    /// changed.
+    /// Refreshes the report from the current task states, databases, storage and addresses. Returns whether the report
+    /// has changed.
     fn update(&mut self) -> bool {
         // Read the tasks before the databases, so that the reported databases show the effect of every task reported as
         // finished.
         let tasks = self.states.borrow_and_update().clone();
         let databases = self.executor.databases();
         let storage = self.executor.storage();
+        let addresses = self.executor.addresses();
         let has_changed = tasks != self.last.tasks
+            || addresses != self.last.addresses
             || storage != self.last.storage
             || databases != self.last.databases;
 
         self.last.tasks = tasks;
         self.last.databases = databases;
         self.last.storage = storage;
+        self.last.addresses = addresses;
         has_changed
     }
 
@@ -97,6 +100,7 @@ impl WorkReporter {
             tasks: smallest_first(&self.last.tasks, WorkReport::BYTES_MAX / 2),
             databases: self.last.databases.clone(),
             storage: self.last.storage.clone(),
+            addresses: self.last.addresses.clone(),
         };
 
         let request = self

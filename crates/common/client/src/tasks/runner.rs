@@ -1,7 +1,8 @@
 //! Starts the tasks of an assignment, and keeps their outcomes in memory and on disk while they are assigned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::Ipv4Addr;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,6 +43,11 @@ pub trait Executor: Send + Sync {
     /// Returns the state of this host's share of the object store, for the report to the control plane; `None` if there
     /// is nothing to report. Called often, so it must answer from memory.
     fn storage(&self) -> Option<Arc<StorageReport>> {
+        None
+    }
+
+    /// Returns the IPv4 addresses of this host, without loopback addresses; `None` if they are unknown. Called often.
+    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
         None
     }
 }

@@ -152,7 +152,7 @@ async fn relay(client: &mut TcpStream, mut rules: watch::Receiver<Rules>) -> io:
     let original = SockRef::from(&*client).original_dst_v4()?.as_socket_ipv4();
     let destination = original.ok_or(io::ErrorKind::Unsupported)?;
 
-    // A tenant can request all ports of a public address, and the control plane does not know all addresses of a host.
+    // A tenant can request all ports of a public address, and the control plane learns of a host's new address only later.
     let address = *destination.ip();
     let needs_port = !address.is_private() && !address.is_loopback() && is_own_address(destination);
 
@@ -175,5 +175,21 @@ async fn relay(client: &mut TcpStream, mut rules: watch::Receiver<Rules>) -> io:
         biased;
         () = denied => Err(io::ErrorKind::PermissionDenied.into()),
         result = copy => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddrV4;
+
+    use super::*;
+
+    /// The kernel sends to 127.0.0.2 from 127.0.0.1, just as it sends to a secondary address from the primary address.
+    #[test]
+    fn secondary_address_belongs_to_the_host() {
+        let is_own = |address: [u8; 4]| is_own_address(SocketAddrV4::new(address.into(), 22));
+
+        assert!(is_own([127, 0, 0, 2]));
+        assert!(!is_own([203, 0, 113, 7]));
     }
 }

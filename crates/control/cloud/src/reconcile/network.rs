@@ -184,6 +184,9 @@ pub(super) async fn check_health(
     )
     .await
     {
+        _ if flow::is_suspended(&ctx.inventory, &system.spec) => {
+            (ConditionStatus::False, flow::SUSPENDED.to_owned())
+        }
         Ok(Ok(_)) => (ConditionStatus::True, "accepts connections".to_owned()),
         Ok(Err(error)) => (ConditionStatus::False, error.to_string()),
         Err(_) => (

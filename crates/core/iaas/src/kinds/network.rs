@@ -108,6 +108,15 @@ impl ExternalSystemSpec {
             .and_then(|length| Ipv4Net::new(self.address, length).ok())
             .map_or_else(|| self.address.into(), |network| network.trunc())
     }
+
+    /// Whether the system is outbound access that includes one of the addresses that the agent of `host` has reported.
+    /// Such access would open every port of the host to a tenant.
+    pub fn exposes(&self, host: &Object<HostSpec>) -> bool {
+        let network = self.network();
+        let mut addresses = host.status.other_addresses.iter();
+
+        self.outbound_only && addresses.any(|address| network.contains(address))
+    }
 }
 
 /// The status of an external system, which holds the result of its last health check.

@@ -1,0 +1,56 @@
+//! Records the addresses that an agent reports in its host's status.
+//!
+//! The flow policy keeps tenants' outbound access away from these addresses. They are stored, because the policy must also
+//! hold while the agent is silent, and after a change of the leader.
+
+use dujiang_api::host::{Host, HostSpec};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::error::ApiResult;
+use dujiang_types::HostId;
+
+use crate::reports::work_report;
+
+/// The controller of `status.other_addresses`. Its queue keys are the names of hosts.
+pub(crate) struct AddressRecorder;
+
+impl AddressRecorder {
+    pub(crate) const SETTINGS: Settings = Settings::new("host-addresses");
+}
+
+impl Controller for AddressRecorder {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        // Agents report continuously, so a change of the leader or of the host needs no event of its own.
+        if let Event::AgentReport(host) = event
+            && updated_host(cluster, host).is_some()
+        {
+            queue.add(host.as_str());
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, name: &str) -> ApiResult<Action> {
+        let id = name.parse().ok();
+        if let Some(host) = id.and_then(|id| updated_host(cluster, &id)) {
+            cluster.save(host).await?;
+        }
+        Ok(Action::Done)
+    }
+}
+
+/// The host with the addresses of its last report; `None` if the stored addresses are current, or nothing is reported.
+fn updated_host(cluster: &Cluster, id: &HostId) -> Option<Host> {
+    let report = work_report(cluster, id)?;
+    let cache = cluster.unguarded_snapshot();
+    let stored = cache.get::<HostSpec>(id.as_str())?;
+
+    let reported = report.addresses.as_ref()?.iter().copied();
+    let others: Vec<_> = reported
+        .filter(|address| *address != stored.spec.address)
+        .collect();
+
+    (others != stored.status.other_addresses).then(|| {
+        let mut host = stored.clone();
+        host.status.other_addresses = others;
+        host
+    })
+}
