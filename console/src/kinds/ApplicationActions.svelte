@@ -48,11 +48,11 @@
   {/if}
 {/if}
 
-{#if application?.spec.volume}
+{#if application?.spec.volume || application?.spec.bucket}
   <WorkflowButton type="backup-volume" params={{ application: name }} subject={application.metadata.name} permission="applications.backup" />
 {/if}
 
-{#if application?.spec.volume || live.units.some(({ spec }) => spec.application === name)}
+{#if application?.spec.volume || application?.spec.bucket || live.units.some(({ spec }) => spec.application === name)}
   <ActionButton label={t().workflows['restore-application']} permission="databases.transfer">
     {#snippet dialog(onclose)}<RestoreApplicationDialog application={name} {onclose} />{/snippet}
   </ActionButton>

@@ -1,11 +1,15 @@
 //! The life of a tenant's bucket, with fake hosts.
 
 use dujiang_api::ConditionStatus::{self, False, True};
-use dujiang_api::bucket::BucketSpec;
+use dujiang_api::bucket::{Bucket, BucketSpec, storage_uid};
 use dujiang_api::object_store::OBJECT_STORE;
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_harness::approvals::approve_as_another;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::{TestServer, host};
-use dujiang_harness::tenants::make_cloud;
+use dujiang_harness::tenants::{id, make_cloud};
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::apiserver::deletion::{WEB, billed, delete, delete_web, set_retention, web};
@@ -133,4 +137,92 @@ async fn rotation_reaches_every_host_of_the_store() {
         let assignment = hosts.assignment(name).await;
         assert_eq!(assignment.object_stores[OBJECT_STORE].key.numbers(), [2]);
     }
+}
+
+fn bucket(cache: &ResourceCache) -> Bucket {
+    cache.list::<BucketSpec>().next().unwrap().clone()
+}
+
+/// Requests and approves a restore to the last backup, and waits until its operation and its cleanup have ended.
+async fn restore(server: &TestServer, hosts: &FakeHosts) -> Operation {
+    let request =
+        json!({"type": "restore-application", "params": {"application": id("emei/web/dev/web")}});
+    let response = server
+        .request(Method::POST, "/v1/operations")
+        .json(&request)
+        .send()
+        .await
+        .unwrap();
+    approve_as_another(server, response).await;
+    server.settle().await;
+
+    let last = |cache: &ResourceCache| {
+        let restores = cache
+            .list::<OperationSpec>()
+            .filter(|operation| operation.spec.kind == "restore-application");
+        restores
+            .max_by_key(|operation| operation.metadata.revision)
+            .unwrap()
+            .clone()
+    };
+    hosts
+        .until(server, "restored", &|cache| {
+            last(cache).status.state.is_finished()
+                && bucket(cache).status.inactive_copies.is_empty()
+        })
+        .await;
+    last(&server.app().unguarded_snapshot())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn only_an_intact_backup_replaces_the_bucket() {
+    let (server, hosts) = start().await;
+    let repository = tempfile::tempdir().unwrap();
+    fake_hosts::add_repository(&server, repository.path()).await;
+    let current = || bucket(&server.app().unguarded_snapshot());
+    let original = current();
+    assert!(
+        original.status.conditions[1]
+            .reason
+            .contains("no verified backup")
+    );
+
+    let params = json!({"application": original.id()});
+    hosts.run(&server, "backup-volume", params).await;
+    hosts
+        .until(&server, "reported", &|cache| {
+            bucket(cache).status.conditions[1]
+                .reason
+                .contains("changes since")
+        })
+        .await;
+
+    let backup = current().status.backups[0].id.clone();
+    hosts.world.state().damaged_file_backups.insert(backup);
+    assert!(
+        restore(&server, &hosts)
+            .await
+            .status
+            .state
+            .is_unsuccessful()
+    );
+    assert_eq!(storage_uid(&current()), &original.metadata.uid);
+    assert!(current().status.backup_failure.is_some());
+
+    hosts.world.state().damaged_file_backups.clear();
+    assert!(
+        !restore(&server, &hosts)
+            .await
+            .status
+            .state
+            .is_unsuccessful()
+    );
+    let restored = current();
+    assert_ne!(storage_uid(&restored), &original.metadata.uid);
+    assert!(restored.status.backups[1].replaced_at.is_some());
+
+    let assignment = hosts.assignment("a").await;
+    let assigned = &assignment.object_stores[OBJECT_STORE].buckets;
+    assert!(assigned.keys().eq([storage_uid(&restored)]));
 }

@@ -41,7 +41,7 @@ fn holder(cache: &ResourceCache) -> Option<HostId> {
         .cloned()
 }
 
-async fn setup(_: &str) -> Platform {
+async fn setup(kind: &str) -> Platform {
     let server = TestServer::paused().await;
     let repository = tempfile::tempdir().unwrap();
     make_cloud(&server).await;
@@ -52,6 +52,9 @@ async fn setup(_: &str) -> Platform {
     application["spec"]["database"] = json!(false);
     application["spec"]["singleton"] = json!(true);
     application["spec"]["volume"] = json!({"quota_mib": 64});
+    if kind == "backup-volume" {
+        application["spec"]["bucket"] = json!({"quota_mib": 1});
+    }
     server
         .put(
             "/v1/objectstores/default",
@@ -101,7 +104,15 @@ impl Case for Platform {
         self.backups().await
     }
 
+    fn keeps_finished_work(&self) -> bool {
+        true
+    }
+
     async fn verify(&mut self, operation: &Operation) {
+        let key = format!("buckets/{}", id(APPLICATION));
+        let bucket_backups = stored(&self.server, &key, "/status/backups").await;
+        assert!(bucket_backups.is_some() || operation.status.state.is_unsuccessful());
+
         let count =
             |backups: Option<Value>| backups.map_or(0, |list| list.as_array().unwrap().len());
         let added = count(self.backups().await) - count(self.earlier_backups.take());

@@ -40,6 +40,11 @@ pub(crate) trait Case {
     /// run must not.
     async fn effect(&self) -> Option<Value>;
 
+    /// Whether a failed run keeps the effect of its finished steps, such as a verified backup.
+    fn keeps_finished_work(&self) -> bool {
+        false
+    }
+
     /// Further assertions after each run.
     async fn verify(&mut self, _operation: &Operation) {}
 }
@@ -105,9 +110,8 @@ pub(crate) async fn check(kind: &str, case: &mut dyn Case) {
         case.server().settle().await;
         let after = case.effect().await;
         let succeeded = finished.status.state == OperationState::Succeeded;
-        assert_eq!(
-            after != before,
-            succeeded,
+        assert!(
+            (after != before) == succeeded || !succeeded && case.keeps_finished_work(),
             "{plan:?} turned {before:?} into {after:?}: {finished:?}"
         );
         case.verify(&finished).await;

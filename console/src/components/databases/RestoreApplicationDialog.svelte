@@ -17,6 +17,7 @@
   let withoutReplaced = $state(false);
   let keepSchema = $state(false);
   let keepVolume = $state(false);
+  let keepBucket = $state(false);
 
   async function submit() {
     const operation = await starter.start('restore-application', {
@@ -27,6 +28,7 @@
       without_replaced: withoutReplaced,
       keep_schema: keepSchema,
       ...(keepVolume && { keep_volume: true }),
+      ...(keepBucket && { keep_bucket: true }),
       fenced: fenced.split(/[\s,，]+/).filter(Boolean),
     });
     navigate(pathTo('operations', operation.metadata.name));
@@ -42,5 +44,8 @@
   <label><input type="checkbox" bind:checked={keepSchema} />{t().backups.keepSchema}</label>
   {#if live.applications[application]?.spec.volume}
     <label><input type="checkbox" bind:checked={keepVolume} />{t().backups.keepVolume}</label>
+  {/if}
+  {#if live.applications[application]?.spec.bucket}
+    <label><input type="checkbox" bind:checked={keepBucket} />{t().backups.keepBucket}</label>
   {/if}
 </FormDialog>

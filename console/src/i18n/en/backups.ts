@@ -47,6 +47,7 @@ export const messages = {
     source: 'From the application SCOPE/NAME (empty for this one)',
     fenced: 'Hosts confirmed to be powered off (optional, comma-separated)',
     withoutReplaced: 'The current databases are damaged; do not read them',
+    keepBucket: 'Keep the bucket as it is',
     keepVolume: 'Keep the volume as it is',
     keepSchema: 'Do not apply the migrations that followed that time',
     copies: 'Copies',

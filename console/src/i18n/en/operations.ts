@@ -90,7 +90,7 @@ export const messages = {
     exec: 'Run command',
     'scheduled-run': 'Scheduled run',
     restart: 'Restart',
-    'backup-volume': 'Back up volume',
+    'backup-volume': 'Back up files',
     'pipeline-run': 'Run pipeline',
     rollout: 'Roll out',
     'emergency-rollout': 'Emergency rollout',
@@ -125,7 +125,7 @@ export const messages = {
     ],
     rollback: ['The previous release replaces the running one. Data and schema are not rolled back.'],
     restart: ['New instances start beside the old ones, one data center at a time. The old ones stop once they are ready.', 'A singleton stops before its successor starts.'],
-    'backup-volume': ['The files are copied to the backup repository while the application keeps running.'],
+    'backup-volume': ['The volume and the bucket are copied to the backup repository while the application keeps running.'],
     'rotate-keys': [
       'A new version is generated, and used once every host trusts it. Traffic is not interrupted.',
       'The old version is retired. Old backups and evidence stay usable.',

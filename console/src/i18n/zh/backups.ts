@@ -47,6 +47,7 @@ export const messages = {
     source: '来源应用，格式为“作用域/名称”（留空表示本应用）',
     fenced: '已确认断电的主机（可选，以逗号分隔）',
     withoutReplaced: '当前数据库已损坏，不读取其内容',
+    keepBucket: '保持存储桶不变',
     keepVolume: '保持卷不变',
     keepSchema: '不重新执行该时间点之后的结构迁移',
     copies: '只读副本库',

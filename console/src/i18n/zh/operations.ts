@@ -90,7 +90,7 @@ export const messages = {
     exec: '执行命令',
     'scheduled-run': '定时运行',
     restart: '重启',
-    'backup-volume': '备份卷',
+    'backup-volume': '备份文件',
     'pipeline-run': '运行流水线',
     rollout: '发布',
     'emergency-rollout': '紧急发布',
@@ -125,7 +125,7 @@ export const messages = {
     ],
     rollback: ['上一个发布版本将替换当前版本。数据和表结构不会回滚。'],
     restart: ['逐个数据中心启动新实例，新实例就绪后再停止旧实例。', '单例进程先停止，再启动新实例。'],
-    'backup-volume': ['在应用继续运行的同时，将文件复制到备份仓库。'],
+    'backup-volume': ['在应用继续运行的同时，将卷和存储桶复制到备份仓库。'],
     'rotate-keys': [
       '生成新版本，待所有主机信任后启用，业务不中断。',
       '旧版本随后停用，已有备份和证据仍可使用。',

@@ -97,6 +97,29 @@ trait Conditions: BucketBacked {
 
 impl Conditions for BucketSpec {
     const DELETED: &'static str = "deleted; declare `bucket` again to restore it";
+
+    fn refine(
+        _: &Cluster,
+        bucket: &Object<Self>,
+        [_, replicated]: &mut [(ConditionStatus, String); 2],
+    ) {
+        if replicated.0 == ConditionStatus::True {
+            "every object is in two data centers, which can be in one region"
+                .clone_into(&mut replicated.1);
+        }
+
+        // A backup of replaced objects says nothing about the current objects.
+        let status = &bucket.status;
+        let last = status.backups.last();
+        let exposure = match last.filter(|backup| backup.replaced_at.is_none()) {
+            Some(backup) if status.backup_failure.is_none() => format!(
+                "the loss of the object store would lose the changes since {}",
+                backup.time
+            ),
+            _ => "the current objects have no verified backup".to_owned(),
+        };
+        replicated.1 = format!("{}; {exposure}", replicated.1);
+    }
 }
 
 impl Conditions for ReplicatedVolumeSpec {

@@ -67,27 +67,39 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<S
 pub(crate) fn buckets_of(cache: &ResourceCache, id: &str) -> BTreeMap<String, AssignedBucket> {
     let mut buckets = BTreeMap::new();
     if let Some(bucket) = cache.get::<BucketSpec>(id) {
-        buckets.insert(bucket.metadata.uid.clone(), assigned(cache, bucket));
+        buckets.extend(copies(bucket, assigned(cache, bucket)));
     }
 
     if let Some(volume) = cache.get::<ReplicatedVolumeSpec>(id) {
-        let mut bucket = assigned(cache, volume);
-        bucket.id = volume.key();
-        bucket.volume_of = Some(bucket.application_uid.take().unwrap_or_default());
-
-        for (uid, phase) in &volume.status.inactive_copies {
-            let copy = AssignedBucket {
-                id: format!("{}/{uid}", bucket.id),
-                volume_of: Some(String::new()),
-                phase: *phase,
-                ..bucket.clone()
-            };
-            buckets.insert(uid.clone(), copy);
-        }
-        buckets.insert(storage_uid(volume).clone(), bucket);
+        let mut active = assigned(cache, volume);
+        active.id = volume.key();
+        active.volume_of = Some(active.application_uid.take().unwrap_or_default());
+        buckets.extend(copies(volume, active));
     }
 
     buckets
+}
+
+/// The `active` copy of a bucket or a volume, and the copies that belong to a restore, by UID. An application can reach
+/// only the active copy.
+fn copies<K: BucketBacked>(
+    resource: &Object<K>,
+    active: AssignedBucket,
+) -> BTreeMap<String, AssignedBucket> {
+    let mut copies = BTreeMap::new();
+    for (uid, phase) in &resource.status.inactive_copies {
+        let copy = AssignedBucket {
+            id: format!("{}/{uid}", resource.key()),
+            application_uid: None,
+            quota_bytes: active.quota_bytes,
+            phase: *phase,
+            volume_of: active.volume_of.is_some().then(String::new),
+        };
+        copies.insert(uid.clone(), copy);
+    }
+
+    copies.insert(storage_uid(resource).clone(), active);
+    copies
 }
 
 fn assigned<K: BucketBacked>(cache: &ResourceCache, bucket: &Object<K>) -> AssignedBucket {

@@ -29,13 +29,13 @@ pub struct BucketStatus {
     /// The bucket's health. `Ready` means that an S3 gateway serves the bucket, and `Replicated` that its data survives
     /// the loss of any one data center.
     pub conditions: Vec<Condition>,
-    /// The backups of a volume, oldest first.
+    /// The backups, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<FileBackup>,
-    /// Why the last backup or restore of a volume failed. The listed backups may be damaged until a new one succeeds.
+    /// Why the last backup or restore failed. The listed backups may be damaged until a new one succeeds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_failure: Option<String>,
-    /// When the last scheduled backup of a volume was started.
+    /// When the last scheduled backup was started.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub backup_scheduled_at: Option<Timestamp>,
@@ -50,15 +50,15 @@ pub struct BucketStatus {
     pub inactive_copies: BTreeMap<String, BucketPhase>,
 }
 
-/// A verified backup of a volume's files.
+/// A verified backup of a volume or a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileBackup {
     /// The ID of the restic snapshot.
     pub id: String,
-    /// The moment whose files the backup has.
+    /// When the backup began. The backup of a volume has the files of that moment.
     #[schema(value_type = String, format = DateTime)]
     pub time: Timestamp,
-    /// The size of the volume in bytes.
+    /// The size of the backed-up data in bytes.
     pub bytes: u64,
     /// When a restore replaced these files, if the backup was taken for that reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -31,10 +31,16 @@ params! {
         /// The name of the application's scheduled process that is to run.
         pub process: String,
     }
-    /// Backs up the files of an application's volume.
+    /// Backs up the files of an application's volume, and the objects of its bucket.
     BackupVolume = "backup-volume", |params| target(&params.application), {
         /// The name of the application.
         pub application: AppId,
+        /// Leaves out the volume.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub skip_volume: bool,
+        /// Leaves out the bucket.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub skip_bucket: bool,
     }
     /// Replaces an application's instances, one data center at a time.
     RestartApplication = "restart", |params| target(&params.application), {

@@ -61,7 +61,8 @@ pub struct StorageReport {
     pub unreplicated_volumes: Option<usize>,
     /// The versions of the object store's key with which the S3 gateway was started.
     pub key_versions: Vec<u32>,
-    /// The UIDs of the buckets that the host has mounted as volumes, or may mount. The agent adds them.
+    /// The UIDs of the buckets that applications can write through this host, as a volume or through the S3 gateway.
+    /// The agent adds them.
     pub mountable: BTreeSet<String>,
     /// The buckets that the S3 gateway has examined, by UID.
     pub buckets: BTreeMap<String, BucketReport>,

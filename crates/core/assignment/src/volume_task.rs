@@ -1,14 +1,14 @@
-//! The task with which a host of the object store backs up or restores a volume.
+//! The task with which a host of the object store backs up or restores a volume or a bucket.
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::FileBackup;
 use dujiang_types::versioned_secret::VersionedSecret;
 use serde::{Deserialize, Serialize};
 
-/// A request to copy a volume's files to or from its restic repository.
+/// A request to copy the files of a volume or a bucket to or from its restic repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeTask {
-    /// The UID of the `ReplicatedVolume`, which names its restic repositories.
+    /// The UID of the `ReplicatedVolume` or `Bucket`, which names its restic repositories.
     pub volume_uid: String,
     /// The UID of the bucket whose files the task reads or writes.
     pub bucket_uid: String,

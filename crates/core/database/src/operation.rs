@@ -78,9 +78,12 @@ params! {
         /// Keeps the schema of the restored time, instead of applying the later migrations.
         #[serde(default)]
         pub keep_schema: bool,
-        /// Leaves the application's volume as it is, and restores only the databases.
+        /// Leaves the application's volume as it is.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_volume: bool,
+        /// Leaves the application's bucket as it is.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub keep_bucket: bool,
         /// The hosts that are confirmed to be powered off. The restore waits for the gateway of every other host.
         /// `former-hosts` stands for all removed hosts, including the hosts from before a restore of the whole
         /// platform.

@@ -445,6 +445,8 @@ tests:
       - { series: 'dujiang_control_replicated_volume_quota_bytes{application="b"}', values: "100x10" }
       - { series: 'dujiang_control_replicated_volume_backup_overdue{application="a"}', values: "1x10" }
       - { series: 'dujiang_control_replicated_volume_backup_overdue{application="b"}', values: "0x10" }
+      - { series: 'dujiang_control_bucket_backup_overdue{application="a"}', values: "1x10" }
+      - { series: 'dujiang_control_bucket_backup_overdue{application="b"}', values: "0x10" }
     alert_rule_test:
       - eval_time: 8m
         alertname: SingletonNotReady
@@ -467,6 +469,13 @@ tests:
             exp_annotations:
               summary: "The volume of a has no recent backup"
               runbook_url: docs/runbooks/VolumeBackupOverdue.md
+      - eval_time: 8m
+        alertname: BucketBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, application: a }
+            exp_annotations:
+              summary: "The bucket of a has no recent backup"
+              runbook_url: docs/runbooks/BucketBackupOverdue.md
 
   - name: durable caches without a primary or a replica
     interval: 1m

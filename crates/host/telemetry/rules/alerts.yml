@@ -570,6 +570,13 @@ groups:
         annotations:
           summary: "The volume of {{ $labels.application }} has no recent backup"
           runbook_url: docs/runbooks/VolumeBackupOverdue.md
+      - alert: BucketBackupOverdue
+        expr: max by (application) (dujiang_control_bucket_backup_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The bucket of {{ $labels.application }} has no recent backup"
+          runbook_url: docs/runbooks/BucketBackupOverdue.md
       - alert: CacheUnavailable
         expr: max by (application) (dujiang_control_durable_cache_ready) == 0
         for: 1m

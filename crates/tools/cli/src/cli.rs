@@ -23,8 +23,9 @@ use dujiang_types::ids::NameError;
 use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
-    agent, apply, control, db, diff, doctor, down, gateway, guard, init, join, mainframe, manifest,
-    mount_volume, s3_gateway, store, support_bundle, telemetry, token, up, watchdog,
+    agent, apply, bucket_archive, control, db, diff, doctor, down, gateway, guard, init, join,
+    mainframe, manifest, mount_volume, s3_gateway, store, support_bundle, telemetry, token, up,
+    watchdog,
 };
 
 const AFTER_HELP: &str = "\
@@ -182,6 +183,7 @@ register! {
         Agent => agent,
         Gateway => gateway,
         S3Gateway => s3_gateway,
+        BucketArchive => bucket_archive,
         MountVolume => mount_volume,
         Watchdog => watchdog,
         Sidecar => sidecar,

@@ -297,7 +297,7 @@ impl Bucket {
     }
 }
 
-fn required(document: &str, name: &str) -> Result<String, Error> {
+pub(crate) fn required(document: &str, name: &str) -> Result<String, Error> {
     xml::text(document, name).ok_or(Error::Incomplete)
 }
 
@@ -313,14 +313,14 @@ fn total_size(page: &str) -> Result<u64, Error> {
 
 /// The position in a paginated S3 listing of objects, multipart uploads or parts, which the gateway reads page by page
 /// to measure or erase a bucket.
-struct Listing {
+pub(crate) struct Listing {
     next: Option<S3Request>,
     /// The elements of a page that locate the next one, each with the parameter that takes its value.
     markers: &'static [(&'static str, &'static str)],
 }
 
 impl Listing {
-    fn objects() -> Self {
+    pub(crate) fn objects() -> Self {
         Self {
             next: Some(
                 S3Request::new(Method::GET, "")
@@ -349,7 +349,11 @@ impl Listing {
         })
     }
 
-    async fn next_page(&mut self, upstream: &Upstream, uid: &str) -> Result<Option<String>, Error> {
+    pub(crate) async fn next_page(
+        &mut self,
+        upstream: &Upstream,
+        uid: &str,
+    ) -> Result<Option<String>, Error> {
         let Some(request) = self.next.take() else {
             return Ok(None);
         };

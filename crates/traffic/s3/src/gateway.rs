@@ -37,7 +37,7 @@ pub(crate) struct Gateway {
     buckets: Mutex<(Option<FileVersion>, Arc<Buckets>)>,
 }
 
-fn read_assignment(path: &Path) -> io::Result<StorageAssignment> {
+pub(crate) fn read_assignment(path: &Path) -> io::Result<StorageAssignment> {
     Ok(files::read_json(path)?.ok_or(io::ErrorKind::NotFound)?)
 }
 

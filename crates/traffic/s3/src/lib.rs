@@ -11,6 +11,7 @@
 //! The gateway also creates, measures and erases buckets according to a file that its agent writes, so it needs no
 //! control plane.
 
+pub mod archive;
 mod bucket;
 mod chunked;
 mod connection_key;

@@ -413,7 +413,7 @@ impl HostState {
                 let replica = self.replica(unit, &assignment, &mut world);
                 replica.ok_or("the replica is not open")?.execute(command)
             }
-            Work::Volume(task) => Ok(json!(super::storage::run_volume_task(task))),
+            Work::Volume(task) => super::storage::run_volume_task(task, &world.state()),
             Work::Dump(_) => Ok(json!(DumpReport::default())),
             Work::Preflight(_) => Ok(json!(Findings {
                 certificates: Vec::new(),

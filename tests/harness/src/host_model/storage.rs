@@ -3,7 +3,11 @@
 use dujiang_api::bucket::{BucketPhase, BucketUsage, FileBackup};
 use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{BucketReport, StorageAssignment, StorageReport};
+use dujiang_client::tasks::TaskError;
 use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::world::WorldState;
 
 const EMPTY: BucketUsage = BucketUsage {
     objects: 0,
@@ -29,12 +33,18 @@ pub(super) fn storage_report(assignment: &StorageAssignment) -> StorageReport {
 }
 
 /// The result of a volume's task. A backup is named after the bucket that it has read.
-pub(super) fn run_volume_task(task: &VolumeTask) -> Option<FileBackup> {
-    (task.action == VolumeAction::BackUp).then(|| FileBackup {
-        id: task.bucket_uid.clone(),
-        time: Timestamp::now(),
-        bytes: 0,
-        replaced_at: None,
-        key_version: task.passwords.active().number,
-    })
+pub(super) fn run_volume_task(task: &VolumeTask, world: &WorldState) -> Result<Value, TaskError> {
+    match &task.action {
+        VolumeAction::BackUp => Ok(json!(FileBackup {
+            id: task.bucket_uid.clone(),
+            time: world.now(),
+            bytes: 0,
+            replaced_at: None,
+            key_version: task.passwords.active().number,
+        })),
+        VolumeAction::Restore(backup) if world.damaged_file_backups.contains(&backup.id) => {
+            Err("restic dump failed".into())
+        }
+        VolumeAction::Restore(_) | VolumeAction::Forget(_) => Ok(Value::Null),
+    }
 }

@@ -88,6 +88,8 @@ pub struct WorldState {
     pub executed: Vec<(HostId, Work)>,
     /// Whether the hosts lack the space for another copy of a database.
     pub is_disk_full: bool,
+    /// The IDs of the backups of buckets and volumes that restic fails to read.
+    pub damaged_file_backups: BTreeSet<String>,
     /// Whether the repository accepts no backup and no WAL.
     pub is_repository_full: bool,
     /// The version of ICU that each release of PostgreSQL is built with. While this map is empty, no database uses ICU.

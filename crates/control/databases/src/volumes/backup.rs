@@ -1,7 +1,8 @@
-//! The `backup-volume` workflow: backs up a volume, and then removes its expired backups.
+//! The `backup-volume` workflow: backs up an application's volume and bucket, and removes their expired backups.
 
 use dujiang_access::Action;
-use dujiang_api::bucket::{BucketPhase, FileBackup, storage_uid};
+use dujiang_api::Object;
+use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid};
 use dujiang_api::command::BackupVolume;
 use dujiang_api::operation::Operation;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
@@ -19,18 +20,24 @@ use super::task::{self, COPY_TIMEOUT_S, Outcome};
 /// The number of backups at which a user cannot request another. Backups expire only by age, so that no user can
 /// displace the good backups with new ones.
 const BACKUPS_MAX: usize = SCHEDULED_MAX as usize + 32;
+const NOTHING_TO_BACK_UP: &str =
+    "the application has no volume or bucket to back up; for a database, run `dujiang db backup`";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackupStep {
     BackUp,
     Expire,
+    BackUpBucket,
+    ExpireBucket,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupState {
+    /// The new backup of the volume.
     backup: Option<FileBackup>,
-    /// The backups that the volume no longer lists, and that the step `expire` removes from the repository.
+    bucket_backup: Option<FileBackup>,
+    /// The backups that the last step has removed from the status, and that the next step removes from the repository.
     expired: Vec<FileBackup>,
 }
 
@@ -44,6 +51,8 @@ impl Workflow for BackupVolumeWorkflow {
     const STEPS: &'static [Step<BackupStep>] = &[
         Step::new(BackupStep::BackUp, "backup").timeout_s(COPY_TIMEOUT_S),
         Step::new(BackupStep::Expire, "expire").timeout_s(COPY_TIMEOUT_S),
+        Step::new(BackupStep::BackUpBucket, "backup-bucket").timeout_s(COPY_TIMEOUT_S),
+        Step::new(BackupStep::ExpireBucket, "expire-bucket").timeout_s(COPY_TIMEOUT_S),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::ApplicationsBackup);
@@ -54,21 +63,14 @@ impl Workflow for BackupVolumeWorkflow {
     }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &BackupVolume) -> ApiResult<Admission> {
-        let volume = ctx
-            .cluster
-            .require::<ReplicatedVolumeSpec>(params.application.as_str())
-            .await?;
-        task::repository(&ctx.cluster)?;
+        let volume = admit::<ReplicatedVolumeSpec>(ctx, params).await?;
+        let bucket = admit::<BucketSpec>(ctx, params).await?;
 
-        if volume.status.backups.len() >= BACKUPS_MAX {
-            return Err(rejected(format!(
-                "the volume has {BACKUPS_MAX} backups; wait until the oldest expires"
-            )));
+        let summaries: Vec<String> = volume.into_iter().chain(bucket).collect();
+        if summaries.is_empty() {
+            return Err(rejected(NOTHING_TO_BACK_UP));
         }
-        Ok(Admission::harmless(format!(
-            "back up the volume of {}",
-            volume.name()
-        )))
+        Ok(Admission::harmless(summaries.join("; ")))
     }
 
     async fn run(
@@ -78,41 +80,110 @@ impl Workflow for BackupVolumeWorkflow {
         operation: &mut Operation,
         state: &mut BackupState,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        let mut volume = cluster
-            .require::<ReplicatedVolumeSpec>(params.application.as_str())
-            .await?;
-        if volume.status.phase == BucketPhase::Erasing {
-            return Err(rejected("the volume is being erased"));
+        match step {
+            BackupStep::BackUp => {
+                back_up::<ReplicatedVolumeSpec>(ctx, params, operation, state).await
+            }
+            BackupStep::Expire => {
+                expire::<ReplicatedVolumeSpec>(ctx, params, operation, state).await
+            }
+            BackupStep::BackUpBucket => back_up::<BucketSpec>(ctx, params, operation, state).await,
+            // The resources have been erased since the admission.
+            BackupStep::ExpireBucket if state.backup.is_none() && state.bucket_backup.is_none() => {
+                Err(rejected(NOTHING_TO_BACK_UP))
+            }
+            BackupStep::ExpireBucket => expire::<BucketSpec>(ctx, params, operation, state).await,
         }
+    }
+}
 
-        let action = match step {
-            BackupStep::BackUp => VolumeAction::BackUp,
-            BackupStep::Expire if state.expired.is_empty() => return Ok(Progress::Done),
-            BackupStep::Expire => VolumeAction::Forget(state.expired.clone()),
-        };
-        let backup =
-            match task::poll(cluster, operation, &volume, storage_uid(&volume), action).await? {
-                Outcome::Running => return Ok(Progress::Waiting),
-                Outcome::Done(_) if step == BackupStep::Expire => return Ok(Progress::Done),
-                Outcome::Done(backup) => backup.ok_or_else(|| {
-                    rejected("the object store has lost the volume; run `dujiang app restore`")
-                })?,
-            };
+/// The application's volume or bucket; `None` if the application has none, or the request skips it.
+async fn selected<K: BucketBacked>(
+    ctx: &Context,
+    params: &BackupVolume,
+) -> ApiResult<Option<Object<K>>> {
+    let is_skipped = if task::is_bucket::<K>() {
+        params.skip_bucket
+    } else {
+        params.skip_volume
+    };
+    if is_skipped {
+        return Ok(None);
+    }
 
-        let oldest = cluster.now() - retention(task::repository(cluster)?.schedule);
-        let backups = &mut volume.status.backups;
-        state.expired = backups
-            .extract_if(.., |backup| backup.time < oldest)
-            .collect();
-        backups.push(backup.clone());
-        volume.status.backup_failure = None;
-        ctx.txn.save(&volume)?;
+    let resources = &ctx.cluster.resources;
+    let stored = resources.get::<K>(params.application.as_str()).await?;
+    Ok(stored.filter(|files| files.status.phase != BucketPhase::Erasing))
+}
 
-        operation
-            .status
-            .log("verified", task::describe(&backup), cluster.now());
+async fn admit<K: BucketBacked>(ctx: &Context, params: &BackupVolume) -> ApiResult<Option<String>> {
+    let Some(files) = selected::<K>(ctx, params).await? else {
+        return Ok(None);
+    };
+    task::check_support::<K>(&ctx.cluster)?;
+
+    if files.status.backups.len() >= BACKUPS_MAX {
+        return Err(rejected(format!(
+            "the {} has {BACKUPS_MAX} backups; wait until the oldest expires",
+            K::FIELD
+        )));
+    }
+    Ok(Some(task::summary(&files)))
+}
+
+async fn back_up<K: BucketBacked>(
+    ctx: &mut Context,
+    params: &BackupVolume,
+    operation: &mut Operation,
+    state: &mut BackupState,
+) -> ApiResult<Progress> {
+    let Some(mut files) = selected::<K>(ctx, params).await? else {
+        return Ok(Progress::Done);
+    };
+
+    let cluster = &ctx.cluster.clone();
+    let uid = storage_uid(&files);
+    let backup = match task::poll(cluster, operation, &files, uid, VolumeAction::BackUp).await? {
+        Outcome::Running => return Ok(Progress::Waiting),
+        Outcome::Done(backup) => backup.ok_or_else(|| {
+            rejected("the object store has lost the volume; run `dujiang app restore`")
+        })?,
+    };
+
+    let oldest = cluster.now() - retention(task::repository(cluster)?.schedule);
+    let backups = &mut files.status.backups;
+    state.expired = backups
+        .extract_if(.., |backup| backup.time < oldest)
+        .collect();
+    backups.push(backup.clone());
+    files.status.backup_failure = None;
+    ctx.txn.save(&files)?;
+
+    operation
+        .status
+        .log("verified", task::describe(&backup), cluster.now());
+    if task::is_bucket::<K>() {
+        state.bucket_backup = Some(backup);
+    } else {
         state.backup = Some(backup);
-        Ok(Progress::Done)
+    }
+    Ok(Progress::Done)
+}
+
+async fn expire<K: BucketBacked>(
+    ctx: &Context,
+    params: &BackupVolume,
+    operation: &Operation,
+    state: &BackupState,
+) -> ApiResult<Progress> {
+    let files = match selected::<K>(ctx, params).await? {
+        Some(files) if !state.expired.is_empty() => files,
+        _ => return Ok(Progress::Done),
+    };
+
+    let action = VolumeAction::Forget(state.expired.clone());
+    match task::poll(&ctx.cluster, operation, &files, storage_uid(&files), action).await? {
+        Outcome::Running => Ok(Progress::Waiting),
+        Outcome::Done(_) => Ok(Progress::Done),
     }
 }

@@ -1,4 +1,5 @@
-//! Backups and restores of replicated volumes, which hosts of the object store carry out with restic (ADR 0149).
+//! Backups and restores of replicated volumes and buckets, which hosts of the object store carry out with restic
+//! (ADR 0149). The code is generic over both kinds, and calls either resource `files`.
 
 pub(crate) mod backup;
 pub(crate) mod restore;

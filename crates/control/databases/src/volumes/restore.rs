@@ -1,13 +1,14 @@
-//! The steps of an application's restore that concern its volume.
+//! The steps of an application's restore that concern its volume or its bucket.
 //!
-//! The backup is written into a new copy, whose UID is the operation's UID, so a damaged backup changes nothing. After
-//! the switch, the replaced copy is erased only once it has a backup.
+//! The backup is written into a new copy, which is named after the operation, so a damaged backup changes nothing.
+//! After the switch, the replaced copy is erased only once it has a backup.
 
-use dujiang_api::bucket::{BucketPhase, FileBackup, storage_uid};
+use dujiang_api::Object;
+use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::{ReplicatedVolume, ReplicatedVolumeSpec};
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::volume_task::VolumeAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -15,6 +16,7 @@ use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Context, Lock, wait};
 use dujiang_database::operation::RestoreApplication;
 use dujiang_hosts::work_report;
+use dujiang_types::HostId;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 
@@ -27,75 +29,103 @@ pub(crate) enum VolumeStep {
     Archive,
 }
 
-/// The volume that a restore replaces; `None` if the application declares no volume, or the restore keeps the volume.
-pub(crate) fn volume_of<'a>(
+/// The volume or bucket that a restore replaces; `None` if the application declares none, or the restore keeps it.
+fn files_of<'a, K: BucketBacked>(
     cache: &'a ResourceCache,
     params: &RestoreApplication,
-) -> Option<&'a ReplicatedVolume> {
-    if params.keep_volume {
+) -> Option<&'a Object<K>> {
+    let is_kept = if task::is_bucket::<K>() {
+        params.keep_bucket
+    } else {
+        params.keep_volume
+    };
+    if is_kept {
         return None;
     }
 
     let id = params.application.as_str();
-    cache.get::<ApplicationSpec>(id)?.declared_volume()?;
-    cache.get::<ReplicatedVolumeSpec>(id)
+    K::declared_by(cache.get::<ApplicationSpec>(id)?)?;
+    cache.get::<K>(id)
+}
+
+/// Whether a restore replaces a volume or a bucket.
+pub(crate) fn replaces_files(cache: &ResourceCache, params: &RestoreApplication) -> bool {
+    files_of::<ReplicatedVolumeSpec>(cache, params).is_some()
+        || files_of::<BucketSpec>(cache, params).is_some()
 }
 
 pub(crate) fn lock(cache: &ResourceCache, params: &RestoreApplication) -> Option<Lock> {
-    volume_of(cache, params).map(|_| task::lock(&params.application).counting_awaiting())
+    replaces_files(cache, params).then(|| task::lock(&params.application).counting_awaiting())
 }
 
-/// Says what the restore does to the volume, for the approver; `None` if the restore involves no volume. Fails if the
-/// volume cannot be restored as requested.
-pub(crate) fn summary(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Option<String>> {
+/// Says what the restore does to the volume and to the bucket, for the approver. Fails if either cannot be restored as
+/// requested.
+pub(crate) fn summaries(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
+    let volume = summary::<ReplicatedVolumeSpec>(cluster, params)?;
+    let bucket = summary::<BucketSpec>(cluster, params)?;
+    Ok(volume.into_iter().chain(bucket).collect())
+}
+
+fn summary<K: BucketBacked>(
+    cluster: &Cluster,
+    params: &RestoreApplication,
+) -> ApiResult<Option<String>> {
     let cache = cluster.unguarded_snapshot();
-    let Some(volume) = volume_of(&cache, params) else {
+    let Some(files) = files_of::<K>(&cache, params) else {
         return Ok(None);
     };
 
-    task::repository(cluster)?;
-    let backup = task::describe(choose_backup(volume, params)?);
+    task::check_support::<K>(cluster)?;
+    let backup = task::describe(choose_backup(files, params)?);
     Ok(Some(format!(
-        "the volume of {} returns to {backup}",
-        volume.name()
+        "the {} of {} returns to {backup}",
+        K::FIELD,
+        files.name()
     )))
 }
 
-fn choose_backup<'a>(
-    volume: &'a ReplicatedVolume,
+/// The UID of the copy that the operation with this UID fills.
+fn copy_uid<K: BucketBacked>(operation_uid: &str) -> String {
+    let prefix = if task::is_bucket::<K>() { "b-" } else { "" };
+    format!("{prefix}{operation_uid}")
+}
+
+fn choose_backup<'a, K: BucketBacked>(
+    files: &'a Object<K>,
     params: &RestoreApplication,
 ) -> ApiResult<&'a FileBackup> {
+    let noun = K::FIELD;
     if params.source.is_some() || params.only.is_some() {
-        return Err(rejected(
-            "a volume is restored only in place, and together with all units; add --keep-volume",
-        ));
+        return Err(rejected(format!(
+            "a {noun} is restored only in place, and together with all units; add --keep-{noun}"
+        )));
     }
 
     let time = params.time.unwrap_or(Timestamp::MAX);
-    let last = volume
+    let last = files
         .status
         .backups
         .iter()
         .rfind(|backup| backup.time <= time);
 
     match last {
-        None => Err(rejected(
-            "the volume has no backup from that time or earlier; choose a later time, or add --keep-volume",
-        )),
+        None => Err(rejected(format!(
+            "the {noun} has no backup from that time or earlier; choose a later time, or add --keep-{noun}"
+        ))),
         Some(backup)
             if backup
                 .replaced_at
                 .is_some_and(|replaced_at| replaced_at < time) =>
         {
-            Err(rejected(
-                "the volume has no backup between its last restore and that time; choose the time of a backup",
-            ))
+            Err(rejected(format!(
+                "the {noun} has no backup between its last restore and that time; choose the time of a backup"
+            )))
         }
         Some(backup) => Ok(backup),
     }
 }
 
-pub(crate) async fn run(
+pub(crate) async fn run<K: BucketBacked>(
     ctx: &mut Context,
     params: &RestoreApplication,
     step: VolumeStep,
@@ -104,78 +134,87 @@ pub(crate) async fn run(
     let stored = ctx
         .cluster
         .resources
-        .get::<ReplicatedVolumeSpec>(params.application.as_str())
+        .get::<K>(params.application.as_str())
         .await?;
-    let Some(mut volume) = stored else {
+    let Some(mut files) = stored else {
         return Ok(Progress::Done);
     };
 
-    let copy = operation.metadata.uid.clone();
-    let is_staged = volume.status.inactive_copies.get(&copy) == Some(&BucketPhase::Pending);
-    let is_switched = *storage_uid(&volume) == copy;
+    let copy = copy_uid::<K>(&operation.metadata.uid);
+    let is_staged = files.status.inactive_copies.get(&copy) == Some(&BucketPhase::Pending);
+    let is_switched = *storage_uid(&files) == copy;
     let (event, reason) = match step {
-        VolumeStep::Restore if is_staged => return fill(ctx, params, &volume, operation).await,
-        VolumeStep::Restore if volume_of(&ctx.cluster.unguarded_snapshot(), params).is_some() => {
-            volume
+        VolumeStep::Restore if is_staged => return fill(ctx, params, &files, operation).await,
+        VolumeStep::Restore
+            if files_of::<K>(&ctx.cluster.unguarded_snapshot(), params).is_some() =>
+        {
+            files
                 .status
                 .inactive_copies
                 .insert(copy, BucketPhase::Pending);
-            ("restoring", "the backup of the volume is being copied")
+            let reason = format!("the backup of the {} is being copied", K::FIELD);
+            ("restoring", reason)
         }
         VolumeStep::Switch if is_staged => {
-            let replaced = storage_uid(&volume).clone();
-            let status = &mut volume.status;
+            let replaced = storage_uid(&files).clone();
+            let status = &mut files.status;
             status.inactive_copies.remove(&copy);
             status.replaced_copy = Some(replaced.clone());
             status.inactive_copies.insert(replaced, BucketPhase::Active);
             status.active_copy = Some(copy);
             status.backup_scheduled_at = None;
-            ("switching", "the restored copy replaces the volume")
+            let reason = format!("the restored copy replaces the {}", K::FIELD);
+            ("switching", reason)
         }
         VolumeStep::Switch if is_switched => {
-            return await_unmount(&ctx.cluster, &volume, operation).await;
+            return await_writers(&ctx.cluster, params, &files, operation).await;
         }
-        VolumeStep::Archive if is_switched => return archive(ctx, volume, operation).await,
+        VolumeStep::Archive if is_switched => return archive(ctx, files, operation).await,
         _ => return Ok(Progress::Done),
     };
 
     // A waiting step commits its writes only together with a change of the operation.
     operation.status.log(event, reason, ctx.cluster.now());
 
-    ctx.txn.save(&volume)?;
+    ctx.txn.save(&files)?;
     Ok(Progress::Waiting)
 }
 
 /// Discards the copy of a restore that has failed before its switch.
-pub(crate) async fn undo(ctx: &mut Context, params: &RestoreApplication) -> ApiResult<()> {
+pub(crate) async fn undo<K: BucketBacked>(
+    ctx: &mut Context,
+    params: &RestoreApplication,
+) -> ApiResult<()> {
     let stored = ctx
         .cluster
         .resources
-        .get::<ReplicatedVolumeSpec>(params.application.as_str())
+        .get::<K>(params.application.as_str())
         .await?;
-    if let Some(mut volume) = stored
-        && let Some(phase @ BucketPhase::Pending) =
-            volume.status.inactive_copies.get_mut(&ctx.operation_uid)
+    if let Some(mut files) = stored
+        && let Some(phase @ BucketPhase::Pending) = files
+            .status
+            .inactive_copies
+            .get_mut(&copy_uid::<K>(&ctx.operation_uid))
     {
         *phase = BucketPhase::Erasing;
-        ctx.txn.save(&volume)?;
+        ctx.txn.save(&files)?;
     }
     Ok(())
 }
 
-async fn fill(
+async fn fill<K: BucketBacked>(
     ctx: &Context,
     params: &RestoreApplication,
-    volume: &ReplicatedVolume,
+    files: &Object<K>,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let backup = choose_backup(volume, params)?;
+    let backup = choose_backup(files, params)?;
     let action = VolumeAction::Restore(backup.clone());
     if let Outcome::Running = task::poll(
         &ctx.cluster,
         operation,
-        volume,
-        &operation.metadata.uid,
+        files,
+        &copy_uid::<K>(&operation.metadata.uid),
         action,
     )
     .await?
@@ -183,38 +222,59 @@ async fn fill(
         return Ok(Progress::Waiting);
     }
 
+    // After the switch, a silent host would keep the application closed.
+    if task::is_bucket::<K>() {
+        let store = ctx.cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
+        let is_silent =
+            |host: &&HostId| work_report(&ctx.cluster, host).is_none() && !is_fenced(params, host);
+
+        if let Some(host) = store.spec.hosts.iter().find(is_silent) {
+            let reason = format!(
+                "waiting for the S3 gateway of {host}; if that host is powered off, cancel this operation, and start it again with --fenced"
+            );
+            return Ok(wait(operation, reason, ctx.cluster.now()));
+        }
+    }
+
     let reason = format!(
-        "a copy of the volume has the files of {}",
+        "a copy of the {} has the files of {}",
+        K::FIELD,
         task::describe(backup)
     );
     operation.status.log("restored", reason, ctx.cluster.now());
     Ok(Progress::Done)
 }
 
+fn is_fenced(params: &RestoreApplication, host: &HostId) -> bool {
+    params.fenced.iter().any(|name| name == host.as_str())
+}
+
 /// Waits until no host can write to the replaced copy, so that no write after the restore is lost with that copy.
-async fn await_unmount(
+async fn await_writers<K: BucketBacked>(
     cluster: &Cluster,
-    volume: &ReplicatedVolume,
+    params: &RestoreApplication,
+    files: &Object<K>,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let store = cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
-    let application = cluster.require::<ApplicationSpec>(volume.id()).await?;
+    let application = cluster.require::<ApplicationSpec>(files.id()).await?;
     let holder = application.status.singleton.and_then(|status| status.host);
 
     for host in &store.spec.hosts {
         let may_write = match work_report(cluster, host).and_then(|report| report.storage.clone()) {
-            Some(report) => volume
+            Some(report) => files
                 .status
                 .inactive_copies
                 .keys()
                 .any(|uid| report.mountable.contains(uid)),
+            None if task::is_bucket::<K>() => !is_fenced(params, host),
             None => holder.as_ref() == Some(host),
         };
 
         if may_write {
             return Ok(wait(
                 operation,
-                format!("waiting for {host} to unmount the replaced files"),
+                format!("waiting for {host} to release the replaced files"),
                 cluster.now(),
             ));
         }
@@ -223,30 +283,30 @@ async fn await_unmount(
 }
 
 /// Backs up the replaced copy, and then has the copy erased.
-async fn archive(
+async fn archive<K: BucketBacked>(
     ctx: &mut Context,
-    mut volume: ReplicatedVolume,
+    mut files: Object<K>,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let Some(uid) = volume.status.replaced_copy.clone() else {
+    let Some(uid) = files.status.replaced_copy.clone() else {
         return Ok(Progress::Done);
     };
 
     let now = ctx.cluster.now();
-    let backup =
-        match task::poll(&ctx.cluster, operation, &volume, &uid, VolumeAction::BackUp).await {
-            Ok(Outcome::Running) => return Ok(Progress::Waiting),
-            Ok(Outcome::Done(backup)) => backup,
-            Err(error) if error.0.status >= 500 => return Err(error),
-            Err(error) => {
-                let reason = format!(
-                    "the replaced files stay in the object store, because their backup failed: {}",
-                    error.0.detail
-                );
-                operation.status.log("warning", reason, now);
-                return Ok(Progress::Done);
-            }
-        };
+    let backup = match task::poll(&ctx.cluster, operation, &files, &uid, VolumeAction::BackUp).await
+    {
+        Ok(Outcome::Running) => return Ok(Progress::Waiting),
+        Ok(Outcome::Done(backup)) => backup,
+        Err(error) if error.0.status >= 500 => return Err(error),
+        Err(error) => {
+            let reason = format!(
+                "the replaced files stay in the object store, because their backup failed: {}",
+                error.0.detail
+            );
+            operation.status.log("warning", reason, now);
+            return Ok(Progress::Done);
+        }
+    };
 
     // The backup stands for the time in which the application was closed, to which a second restore can return.
     let time_of = |name: &str| {
@@ -270,12 +330,12 @@ async fn archive(
     };
     operation.status.log("archived", reason, now);
 
-    volume.status.backups.extend(backup);
-    volume.status.replaced_copy = None;
-    volume
+    files.status.backups.extend(backup);
+    files.status.replaced_copy = None;
+    files
         .status
         .inactive_copies
         .insert(uid, BucketPhase::Erasing);
-    ctx.txn.save(&volume)?;
+    ctx.txn.save(&files)?;
     Ok(Progress::Waiting)
 }

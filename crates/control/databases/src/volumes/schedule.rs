@@ -1,20 +1,22 @@
-//! Starts the scheduled backups of volumes, and exports whether they are overdue.
+//! Starts the scheduled backups of volumes and buckets, and exports whether they are overdue.
 
 use std::time::Duration;
 
+use dujiang_api::Object;
 use dujiang_api::backup::BackupSchedule;
-use dujiang_api::bucket::BucketPhase;
+use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec};
 use dujiang_api::command::BackupVolume;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::replicated_volume::{ReplicatedVolume, ReplicatedVolumeSpec};
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_store::Txn;
 use dujiang_types::AppId;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
 use super::task;
 
@@ -23,7 +25,7 @@ pub(super) const SCHEDULED_MAX: u16 = 96;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time from a volume's creation to its first backup, and from a failed backup to the next attempt.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(30);
-/// No scheduled backup starts while this many backups of volumes are running.
+/// No scheduled backup starts while this many backups of volumes and buckets are running.
 const CONCURRENT_MAX: usize = 2;
 
 /// How long a volume's backups are kept: as long as the full backups of a database.
@@ -47,81 +49,119 @@ impl Controller for VolumeBackupScheduler {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let now = cluster.now();
         let cache = cluster.unguarded_snapshot();
-        let schedule = task::repository(cluster)
-            .ok()
-            .map(|repository| repository.schedule);
-        let interval = interval(schedule.unwrap_or_default());
+        let volumes = Survey::<ReplicatedVolumeSpec>::of(cluster, &cache);
+        let buckets = Survey::<BucketSpec>::of(cluster, &cache);
 
-        let unfinished = || {
-            cache
-                .list::<OperationSpec>()
-                .filter(|operation| !operation.status.state.is_finished())
-        };
-        let is_busy = |volume: &ReplicatedVolume| {
-            unfinished().map(|operation| &operation.spec).any(|spec| {
-                spec.target.name == volume.id()
+        cluster.metrics.set_gauge(
+            "replicated_volume_backup_overdue",
+            "Whether the volume's backup has failed, or is late by a whole interval",
+            volumes.overdue,
+        );
+        cluster.metrics.set_gauge(
+            "bucket_backup_overdue",
+            "Whether the bucket's backup has failed, or is late by a whole interval",
+            buckets.overdue,
+        );
+
+        let running = unfinished(&cache).filter(|spec| spec.is::<BackupVolume>());
+        if running.count() < CONCURRENT_MAX {
+            match (volumes.next, buckets.next) {
+                (Some(volume), Some(bucket)) if attempted_at(bucket) < attempted_at(volume) => {
+                    start(cluster, bucket.clone()).await?;
+                }
+                (Some(volume), _) => start(cluster, volume.clone()).await?,
+                (None, Some(bucket)) => start(cluster, bucket.clone()).await?,
+                (None, None) => {}
+            }
+        }
+        Ok(Action::RequeueAfter(CHECK_INTERVAL))
+    }
+}
+
+/// The state of the backups of all volumes, or of all buckets.
+struct Survey<'a, K: BucketBacked> {
+    /// The samples of the metric that tells which backups are overdue.
+    overdue: Vec<(Vec<(&'static str, String)>, f64)>,
+    /// Of the resources whose backup is due and can start, the one that has waited longest.
+    next: Option<&'a Object<K>>,
+}
+
+impl<'a, K: BucketBacked> Survey<'a, K> {
+    fn of(cluster: &Cluster, cache: &'a ResourceCache) -> Self {
+        let now = cluster.now();
+        let schedule = task::repository(cluster).map(|repository| repository.schedule);
+        let interval = interval(schedule.unwrap_or_default());
+        let can_start = task::check_support::<K>(cluster).is_ok();
+
+        let is_busy = |files: &Object<K>| {
+            unfinished(cache).any(|spec| {
+                spec.target.name == files.id()
                     && (spec.is::<BackupVolume>() || spec.is::<RestoreApplication>())
             })
         };
 
         let mut overdue = Vec::new();
         let mut due = Vec::new();
-        for volume in cache.list::<ReplicatedVolumeSpec>() {
-            if volume.status.phase != BucketPhase::Active || volume.metadata.deleted_at.is_some() {
+        for files in cache.list::<K>() {
+            if files.status.phase != BucketPhase::Active || files.metadata.deleted_at.is_some() {
                 continue;
             }
 
-            let created_at = volume.metadata.created_at.unwrap_or_default();
-            let has_failed = volume.status.backup_failure.is_some();
-            let due_at = volume
+            let created_at = files.metadata.created_at.unwrap_or_default();
+            let has_failed = files.status.backup_failure.is_some();
+            let due_at = files
                 .status
                 .backups
                 .last()
                 .filter(|backup| backup.replaced_at.is_none() && !has_failed)
                 .map_or(created_at, |backup| backup.time + interval);
             overdue.push((
-                vec![("application", volume.id().to_owned())],
+                vec![("application", files.id().to_owned())],
                 f64::from(has_failed || now > due_at + interval),
             ));
 
-            let attempted_at = volume.status.backup_scheduled_at.unwrap_or(created_at);
-            if now >= due_at && now >= attempted_at + RETRY_DELAY && !is_busy(volume) {
-                due.push((attempted_at, volume));
+            let is_due = now >= due_at && now >= attempted_at(files) + RETRY_DELAY;
+            if can_start && is_due && !is_busy(files) {
+                due.push(files);
             }
         }
-        cluster.metrics.set_gauge(
-            "replicated_volume_backup_overdue",
-            "Whether the volume's backup has failed, or is late by a whole interval",
-            overdue,
-        );
 
-        if let Some((_, volume)) = due
-            .into_iter()
-            .min_by_key(|(attempted_at, _)| *attempted_at)
-            && schedule.is_some()
-            && unfinished()
-                .filter(|operation| operation.spec.is::<BackupVolume>())
-                .count()
-                < CONCURRENT_MAX
-        {
-            start(cluster, volume.clone()).await?;
+        Self {
+            overdue,
+            next: due.into_iter().min_by_key(|files| attempted_at(*files)),
         }
-        Ok(Action::RequeueAfter(CHECK_INTERVAL))
     }
 }
 
-async fn start(cluster: &Cluster, mut volume: ReplicatedVolume) -> ApiResult<()> {
+fn unfinished(cache: &ResourceCache) -> impl Iterator<Item = &OperationSpec> {
+    cache
+        .list::<OperationSpec>()
+        .filter(|operation| !operation.status.state.is_finished())
+        .map(|operation| &operation.spec)
+}
+
+/// When the last scheduled backup was started, or else when the resource was created.
+fn attempted_at<K: BucketBacked>(files: &Object<K>) -> Timestamp {
+    let scheduled_at = files.status.backup_scheduled_at;
+    scheduled_at
+        .or(files.metadata.created_at)
+        .unwrap_or_default()
+}
+
+/// Starts the backup of one resource, so that a failing volume does not keep the same application's bucket from its backup.
+async fn start<K: BucketBacked>(cluster: &Cluster, mut files: Object<K>) -> ApiResult<()> {
     let now = cluster.now();
     let spec = OperationSpec::new(&BackupVolume {
-        application: AppId::new(volume.id()).map_err(ApiError::internal)?,
+        application: AppId::new(files.id()).map_err(ApiError::internal)?,
+        skip_volume: task::is_bucket::<K>(),
+        skip_bucket: !task::is_bucket::<K>(),
     });
-    let summary = format!("back up the volume of {}", volume.name());
-    volume.status.backup_scheduled_at = Some(now);
+    let summary = task::summary(&files);
+    files.status.backup_scheduled_at = Some(now);
 
     let mut txn = Txn::new();
-    txn.save(&controller_operation(spec, &summary, volume.scope(), now))?;
-    txn.save(&volume)?;
+    txn.save(&controller_operation(spec, &summary, files.scope(), now))?;
+    txn.save(&files)?;
     cluster.commit(txn).await.map(drop)
 }

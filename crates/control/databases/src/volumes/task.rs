@@ -1,10 +1,10 @@
-//! Runs the task of a volume's backup or restore on a host of the object store.
+//! Runs the task that backs up or restores a volume or a bucket, on a host of the object store.
 
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::bucket::FileBackup;
+use dujiang_api::bucket::{BucketBacked, BucketSpec, FileBackup};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::replicated_volume::ReplicatedVolume;
+use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
@@ -33,15 +33,31 @@ pub(super) fn repository(cluster: &Cluster) -> ApiResult<BackupRepositorySpec> {
     let cache = cluster.unguarded_snapshot();
     let repository = cache.get::<BackupRepositorySpec>(DEFAULT_REPOSITORY);
 
-    repository.map(|repository| repository.spec.clone()).ok_or_else(|| rejected("volumes are backed up to the BackupRepository `default`; ask an administrator to apply one"))
+    repository.map(|repository| repository.spec.clone()).ok_or_else(|| rejected("volumes and buckets are backed up to the BackupRepository `default`; ask an administrator to apply one"))
 }
 
-/// Starts or polls the task that applies `action` to the bucket `bucket_uid` of `volume`. The task never changes its
+pub(super) fn is_bucket<K: BucketBacked>() -> bool {
+    K::KIND == BucketSpec::KIND
+}
+
+/// Fails if the platform cannot back up or restore a resource of the kind `K` at present.
+pub(super) fn check_support<K: BucketBacked>(cluster: &Cluster) -> ApiResult<()> {
+    // Version 0.1 has no backups of buckets, and would serve the original objects of a restored bucket.
+    if is_bucket::<K>() && cluster.is_platform_upgrading() {
+        return Err(rejected(
+            "a bucket cannot be backed up or restored during an upgrade of the platform; wait until the upgrade is finalized",
+        ));
+    }
+
+    repository(cluster).map(drop)
+}
+
+/// Starts or polls the task that applies `action` to the copy `bucket_uid` of `files`. The task never changes its
 /// host, because the first host might still be writing.
-pub(super) async fn poll(
+pub(super) async fn poll<K: BucketBacked>(
     cluster: &Cluster,
     operation: &Operation,
-    volume: &ReplicatedVolume,
+    files: &Object<K>,
     bucket_uid: &str,
     action: VolumeAction,
 ) -> ApiResult<Outcome> {
@@ -62,7 +78,7 @@ pub(super) async fn poll(
     };
 
     let work = Work::Volume(Box::new(VolumeTask {
-        volume_uid: volume.metadata.uid.clone(),
+        volume_uid: files.metadata.uid.clone(),
         bucket_uid: bucket_uid.to_owned(),
         repository: repository(cluster)?,
         passwords: VersionedSecret::default(),
@@ -74,15 +90,15 @@ pub(super) async fn poll(
             .map_err(ApiError::internal),
         TaskState::Failed(cause) => {
             // A failed step discards its transaction, so this write cannot be part of it.
-            if volume.status.backup_failure.as_ref() != Some(&cause) {
-                let mut failed = volume.clone();
+            if files.status.backup_failure.as_ref() != Some(&cause) {
+                let mut failed = files.clone();
                 failed.status.backup_failure = Some(cause.clone());
                 cluster.save(failed).await?;
             }
             Err(rejected(cause))
         }
         TaskState::Blocked(_) if tasks::is_lost(cluster, &host) => Err(rejected(
-            "the host that copies the volume is unreachable; start the operation again",
+            "the host that copies the files is unreachable; start the operation again",
         )),
         TaskState::Blocked(_) | TaskState::Running(_) => Ok(Outcome::Running),
     }
@@ -92,4 +108,9 @@ pub(super) async fn poll(
 pub(super) fn describe(backup: &FileBackup) -> String {
     let FileBackup { id, time, .. } = backup;
     format!("backup {id} of {time}")
+}
+
+/// Describes the backup of a volume or a bucket, for the summary of an operation.
+pub(super) fn summary<K: BucketBacked>(files: &Object<K>) -> String {
+    format!("back up the {} of {}", K::FIELD, files.name())
 }

@@ -14,7 +14,8 @@
 //! 4. `switch`, `record-switch`: activate the copies, and wait until the backup repositories record the switch.
 //! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again, and start a new backup series.
 //!
-//! A volume is copied in `restore-volume`, and is replaced in `switch-volume` while the units are closed.
+//! A volume is copied in `restore-volume`, and is replaced in `switch-volume` while the units are closed. A bucket has
+//! the same steps.
 //!
 //! The step `switch` is the point of no return. A failure before that step reopens the units with their data unchanged,
 //! and deletes the copies.
@@ -28,8 +29,10 @@
 //! a second restore, to the time that the step `archive` has logged, would undo this restore.
 
 use dujiang_access::Action;
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
@@ -57,6 +60,7 @@ pub(super) enum RestoreStep {
     Open,
     Prepare,
     RestoreVolume,
+    RestoreBucket,
     Close,
     Seal,
     Archive,
@@ -68,11 +72,13 @@ pub(super) enum RestoreStep {
     /// the reopening could return to the discarded data.
     RecordSwitch,
     SwitchVolume,
+    SwitchBucket,
     Reopen,
     Promote,
     BackUp,
     RecordLineage,
     ArchiveVolume,
+    ArchiveBucket,
 }
 
 impl RestoreStep {
@@ -84,17 +90,26 @@ impl RestoreStep {
             _ => None,
         }
     }
+
+    fn of_bucket(self) -> Option<VolumeStep> {
+        match self {
+            Self::RestoreBucket => Some(VolumeStep::Restore),
+            Self::SwitchBucket => Some(VolumeStep::Switch),
+            Self::ArchiveBucket => Some(VolumeStep::Archive),
+            _ => None,
+        }
+    }
 }
 
-/// Whether the restore concerns a volume and nothing else, because the application has no database.
-fn has_only_volume(cluster: &Cluster, params: &RestoreApplication) -> bool {
+/// Whether the restore concerns only a volume or a bucket, because the application has no database.
+fn has_only_files(cluster: &Cluster, params: &RestoreApplication) -> bool {
     let cache = cluster.unguarded_snapshot();
     let has_unit = cache
         .units
         .values()
         .any(|unit| unit.spec.application == params.application);
 
-    !has_unit && volume::volume_of(&cache, params).is_some()
+    !has_unit && volume::replaces_files(&cache, params)
 }
 
 pub(super) struct RestoreApplicationWorkflow;
@@ -110,6 +125,7 @@ impl Workflow for RestoreApplicationWorkflow {
         Step::new(RestoreStep::Open, "open").timeout_s(3600),
         Step::new(RestoreStep::Prepare, "prepare").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::RestoreVolume, "restore-volume").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RestoreStep::RestoreBucket, "restore-bucket").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::Close, "close").timeout_s(60),
         Step::new(RestoreStep::Seal, "seal")
             .timeout_s(120)
@@ -131,11 +147,13 @@ impl Workflow for RestoreApplicationWorkflow {
             .point_of_no_return(),
         Step::new(RestoreStep::RecordSwitch, "record-switch"),
         Step::new(RestoreStep::SwitchVolume, "switch-volume"),
+        Step::new(RestoreStep::SwitchBucket, "switch-bucket"),
         Step::new(RestoreStep::Reopen, "reopen").timeout_s(3600),
         Step::new(RestoreStep::Promote, AFTER_REOPENING[0]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::BackUp, AFTER_REOPENING[1]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::RecordLineage, AFTER_REOPENING[2]).timeout_s(3600),
         Step::new(RestoreStep::ArchiveVolume, "archive-volume").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RestoreStep::ArchiveBucket, "archive-bucket").timeout_s(COPY_TIMEOUT_S),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
@@ -158,21 +176,21 @@ impl Workflow for RestoreApplicationWorkflow {
         params: &RestoreApplication,
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
-        let volume = volume::summary(&ctx.cluster, params)?;
-        if has_only_volume(&ctx.cluster, params) {
-            return Ok(Admission::new(volume.unwrap_or_default()).approval(APPROVAL_TTL));
+        let files = volume::summaries(&ctx.cluster, params)?;
+        if has_only_files(&ctx.cluster, params) {
+            return Ok(Admission::new(files.join("; ")).approval(APPROVAL_TTL));
         }
 
         let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
         request.check_reports(&ctx.cluster)?;
 
         let mut summary = vec![restore_checks::summary(params)];
-        summary.extend(volume);
+        summary.extend(files);
         Ok(Admission::new(summary.join("; ")).approval(APPROVAL_TTL))
     }
 
     async fn dry_run(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
-        if has_only_volume(cluster, params) {
+        if has_only_files(cluster, params) {
             return Ok(Vec::new());
         }
 
@@ -189,10 +207,16 @@ impl Workflow for RestoreApplicationWorkflow {
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
         if let Some(step) = step.of_volume() {
-            return Box::pin(volume::run(ctx, params, step, operation)).await;
+            return Box::pin(volume::run::<ReplicatedVolumeSpec>(
+                ctx, params, step, operation,
+            ))
+            .await;
+        }
+        if let Some(step) = step.of_bucket() {
+            return Box::pin(volume::run::<BucketSpec>(ctx, params, step, operation)).await;
         }
         // The step `plan` leaves no state if there is no database to restore.
-        if state.is_none() && (step != RestoreStep::Plan || has_only_volume(&ctx.cluster, params)) {
+        if state.is_none() && (step != RestoreStep::Plan || has_only_files(&ctx.cluster, params)) {
             return Ok(Progress::Done);
         }
 
@@ -243,9 +267,12 @@ impl Workflow for RestoreApplicationWorkflow {
                         .await,
                 )
             }
-            RestoreStep::RestoreVolume | RestoreStep::SwitchVolume | RestoreStep::ArchiveVolume => {
-                Ok(Progress::Done)
-            }
+            RestoreStep::RestoreVolume
+            | RestoreStep::SwitchVolume
+            | RestoreStep::ArchiveVolume
+            | RestoreStep::RestoreBucket
+            | RestoreStep::SwitchBucket
+            | RestoreStep::ArchiveBucket => Ok(Progress::Done),
             RestoreStep::Reopen => attempt.reopen(),
             RestoreStep::Promote => Box::pin(attempt.promote()).await,
             RestoreStep::BackUp => Box::pin(attempt.back_up()).await,
@@ -260,7 +287,10 @@ impl Workflow for RestoreApplicationWorkflow {
         state: &Self::State,
     ) -> ApiResult<()> {
         if step == RestoreStep::RestoreVolume {
-            return volume::undo(ctx, params).await;
+            return volume::undo::<ReplicatedVolumeSpec>(ctx, params).await;
+        }
+        if step == RestoreStep::RestoreBucket {
+            return volume::undo::<BucketSpec>(ctx, params).await;
         }
         let Some(restore) = state else {
             return Ok(());

@@ -224,10 +224,11 @@ impl Storage {
             .flat_map(|assignment| &assignment.buckets);
         report.mountable = buckets
             .filter(|(_, bucket)| {
-                bucket
+                let owner = bucket
                     .volume_of
                     .as_ref()
-                    .is_some_and(|owner| !owner.is_empty())
+                    .or(bucket.application_uid.as_ref());
+                owner.is_some_and(|owner| !owner.is_empty())
             })
             .map(|(uid, _)| uid.clone())
             .chain(MountStatus::mounted_buckets(&self.options.data))

@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::sleep;
 
 use super::bucket::{BLOCK_BYTES, CONCURRENCY, VolumeBucket, block_name};
+use super::objects;
 use super::restic::Restic;
 use super::snapshot::Snapshot;
 use crate::options::Options;
@@ -22,14 +23,13 @@ use dujiang_client::tasks::{TaskError, TaskHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a volume's task, until the task is done or withdrawn.
+/// Runs the task of a volume or a bucket, until the task is done or withdrawn.
 pub(crate) async fn run_task(
     options: &Options,
     store: Option<Arc<StorageAssignment>>,
     request: &VolumeTask,
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
-    let bucket = VolumeBucket::new(store.as_deref(), &options.host, &request.bucket_uid)?;
     let withdrawn = async {
         while task.is_assigned() {
             sleep(POLL_INTERVAL).await;
@@ -37,20 +37,36 @@ pub(crate) async fn run_task(
     };
 
     tokio::select! {
-        result = Box::pin(execute(&bucket, request)) => Ok(json!(result?)),
+        result = Box::pin(execute(options, store.as_deref(), request)) => Ok(json!(result?)),
         () = withdrawn => Err("the task was withdrawn".into()),
     }
 }
 
-async fn execute(bucket: &VolumeBucket, task: &VolumeTask) -> io::Result<Option<FileBackup>> {
+async fn execute(
+    options: &Options,
+    store: Option<&StorageAssignment>,
+    task: &VolumeTask,
+) -> io::Result<Option<FileBackup>> {
+    let assigned = store.and_then(|store| store.buckets.get(&task.bucket_uid));
+    let is_bucket = assigned.is_some_and(|assigned| assigned.volume_of.is_none());
+    let open_volume = || VolumeBucket::new(store, &options.host, &task.bucket_uid);
+
     match &task.action {
-        VolumeAction::BackUp if bucket.get(MARKER_FILE).await?.is_none() => {}
-        VolumeAction::BackUp => {
-            let backup = back_up(bucket, task).await;
-            bucket.remove_snapshots().await?;
-            return backup.map(Some);
+        VolumeAction::BackUp if is_bucket => {
+            return objects::back_up(options, task).await.map(Some);
         }
-        VolumeAction::Restore(backup) => restore(bucket, task, backup).await?,
+        VolumeAction::BackUp => {
+            let bucket = open_volume()?;
+            if bucket.get(MARKER_FILE).await?.is_some() {
+                let backup = back_up(&bucket, task).await;
+                bucket.remove_snapshots().await?;
+                return backup.map(Some);
+            }
+        }
+        VolumeAction::Restore(backup) if is_bucket => {
+            objects::restore(options, task, backup).await?;
+        }
+        VolumeAction::Restore(backup) => restore(&open_volume()?, task, backup).await?,
         VolumeAction::Forget(backups) => {
             for backup in backups {
                 Restic::new(task, backup.key_version)?

@@ -1,4 +1,4 @@
-//! Mounts, backs up and restores an application's replicated volume (ADR 0149).
+//! Mounts, backs up and restores an application's replicated volume (ADR 0149). Buckets share the backups.
 //!
 //! A volume is an ext4 file system in a disk image, whose blocks are objects in the object store:
 //!
@@ -14,6 +14,7 @@ mod bucket;
 mod file_system;
 mod image;
 mod nbd;
+mod objects;
 mod restic;
 mod server;
 mod snapshot;

@@ -11,7 +11,7 @@ use dujiang_service::{files, watchdog};
 use serde::Deserialize;
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-/// The name of the only file in a snapshot: an ordinary disk image, which `mount -o loop` can open.
+/// The file in a volume's snapshot: an ordinary disk image, which `mount -o loop` can open.
 const IMAGE_FILE: &str = "volume.ext4";
 const QUOTED_CHARS_MAX: usize = 300;
 
@@ -25,6 +25,8 @@ struct Summary {
 pub(super) struct Restic {
     env: BTreeMap<&'static str, String>,
     ca_file: Option<PathBuf>,
+    /// The name of the only file in a snapshot.
+    pub(super) file: &'static str,
 }
 
 impl Restic {
@@ -68,6 +70,7 @@ impl Restic {
         Ok(Self {
             env,
             ca_file: repository.s3.as_ref().and_then(|s3| s3.ca_file.clone()),
+            file: IMAGE_FILE,
         })
     }
 
@@ -93,7 +96,7 @@ impl Restic {
             "--quiet",
             "--stdin",
             "--stdin-filename",
-            IMAGE_FILE,
+            self.file,
         ])?;
         let input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let (written, output) = tokio::join!(write(input), finish("backup", child));
@@ -118,7 +121,7 @@ impl Restic {
         id: &str,
         read: impl FnOnce(ChildStdout) -> F,
     ) -> io::Result<()> {
-        let mut child = self.spawn(&["dump", "--no-lock", "--quiet", id, IMAGE_FILE])?;
+        let mut child = self.spawn(&["dump", "--no-lock", "--quiet", id, self.file])?;
         let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
 
         match tokio::join!(read(output), finish("dump", child)) {

@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod apply;
+pub mod bucket_archive;
 pub mod control;
 pub mod db;
 pub mod diff;

@@ -114,7 +114,7 @@ enum Command {
         #[command(flatten)]
         options: StartOptions,
     },
-    /// Back up the application's volume now, in addition to its scheduled backups
+    /// Back up the application's volume and bucket now, in addition to their scheduled backups
     #[command(after_help = "Example:\n  dujiang app backup forge")]
     Backup {
         /// The application
@@ -169,6 +169,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Backup { name, options } => {
             let backup = BackupVolume {
                 application: name.clone(),
+                skip_volume: false,
+                skip_bucket: false,
             };
             operations::start(&OperationSpec::new(&backup), options, context)
         }

@@ -15,12 +15,16 @@ use crate::scopes;
 /// passed its check, and is cloned by a standby. A failure before that check changes nothing. Each replaced database is
 /// kept as the copy `replaced-EPOCH`.
 ///
-/// A volume returns to its last backup before the given time. Its replaced files are kept as a new backup.
+/// A volume or a bucket returns to its last backup before the given time. Its replaced files are kept as a new backup.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00 --unit unit-2
   dujiang app restore shop --into emeishan/web/staging")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent command-line flags"
+)]
 pub(super) struct RestoreArgs {
     /// The application
     #[arg(value_name = "APPLICATION")]
@@ -40,9 +44,12 @@ pub(super) struct RestoreArgs {
     /// Do not apply the schema migrations that were made after the time of --to
     #[arg(long)]
     keep_schema: bool,
-    /// Leave the volume as it is, and restore only the databases
+    /// Leave the volume as it is
     #[arg(long)]
     keep_volume: bool,
+    /// Leave the bucket as it is
+    #[arg(long)]
+    keep_bucket: bool,
     /// Confirm that a host is powered off, and cannot deliver a discarded message; `former-hosts` stands for all
     /// removed hosts, and for all hosts from before a restore of the platform
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
@@ -68,6 +75,7 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         without_replaced: args.without_replaced,
         keep_schema: args.keep_schema,
         keep_volume: args.keep_volume,
+        keep_bucket: args.keep_bucket,
         fenced: args.fenced.clone(),
     };
     operations::start_with(
