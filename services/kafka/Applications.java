@@ -1,23 +1,20 @@
 package dujiang;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.TreeMap;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.common.acl.*;
 import org.apache.kafka.common.internals.Topic;
 import org.apache.kafka.common.quota.*;
 import org.apache.kafka.common.resource.*;
 
-/** The `configure` script: makes accounts, ACLs, quotas, retention and topics agree with CLUSTER_FILE. */
+/** The `configure` script: makes ACLs, quotas, retention and topics agree with CLUSTER_FILE. PasswordCheck.java handles the passwords. */
 record Applications(Admin admin) {
-    private static final ScramCredentialInfo SCRAM = new ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096);
     private static final String NAME = "[A-Za-z0-9][A-Za-z0-9._-]{0,248}";
     private static final int MAX_PARTITIONS = 256;
     private static final long UNLIMITED = -1;
@@ -40,37 +37,33 @@ record Applications(Admin admin) {
 
     void configure(JsonNode cluster) throws Exception {
         JsonNode parameters = cluster.path("parameters");
-        Map<String, String> passwords = new TreeMap<>();
-        for (var account : cluster.path("accounts").properties()) {
-            passwords.put(account.getKey(), account.getValue().asText());
-        }
-
-        if (passwords.containsKey(Broker.SUPER_USER)) {
-            throw new IllegalArgumentException("The account " + Broker.SUPER_USER + " is reserved; rename the application");
-        }
+        Set<String> users = new HashSet<>();
+        cluster.path("accounts").fieldNames().forEachRemaining(users::add);
 
         // Removal comes first, so that no invalid parameter can delay a removal.
-        removeOtherAccounts(passwords.keySet());
+        removeOtherAccounts(users);
 
-        grantRights(passwords.keySet(), parameters);
-        setPasswords(passwords);
-        setQuotas(passwords.keySet(), limit(parameters, "quota_kib_per_s", 1024));
+        grantRights(users, parameters);
+        setQuotas(users, limit(parameters, "quota_kib_per_s", 1024));
         setRetention(limit(parameters, "retention_hours", 3_600_000), limit(parameters, "retention_mib", 1024 * 1024));
         createTopics(parameters);
     }
 
     /** An open connection outlives its credentials, but is useless without ACLs. */
     private void removeOtherAccounts(Set<String> users) throws Exception {
-        Set<AclBinding> stale = acls();
-        stale.removeIf(acl -> users.contains(acl.entry().principal().substring("User:".length())));
-        deleteAcls(stale);
+        Set<AclBinding> stale = new HashSet<>();
+        Set<String> removedUsers = new HashSet<>();
+        for (AclBinding acl : acls()) {
+            String user = acl.entry().principal().substring("User:".length());
 
-        for (String user : admin.describeUserScramCredentials().users().get()) {
             if (!users.contains(user)) {
-                setQuotas(Set.of(user), UNLIMITED);
-                admin.alterUserScramCredentials(List.of(new UserScramCredentialDeletion(user, SCRAM.mechanism()))).all().get();
+                stale.add(acl);
+                removedUsers.add(user);
             }
         }
+
+        deleteAcls(stale);
+        setQuotas(removedUsers, UNLIMITED);
     }
 
     private void grantRights(Set<String> users, JsonNode parameters) throws Exception {
@@ -136,16 +129,6 @@ record Applications(Admin admin) {
             if (!filters.isEmpty()) {
                 admin.deleteAcls(filters).all().get();
             }
-        }
-    }
-
-    private void setPasswords(Map<String, String> passwords) throws Exception {
-        for (var account : passwords.entrySet()) {
-            // A new salt would fail a client that is signing in at this moment, and clients treat that failure as fatal.
-            byte[] salt = Cluster.id("salt/" + account.getKey()).toString().getBytes(StandardCharsets.UTF_8);
-            byte[] password = account.getValue().getBytes(StandardCharsets.UTF_8);
-
-            admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(account.getKey(), SCRAM, password, salt))).all().get();
         }
     }
 

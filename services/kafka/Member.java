@@ -25,7 +25,7 @@ public final class Member {
     static final Logger LOG = LoggerFactory.getLogger(Member.class);
 
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
-    private static final long SHUTDOWN_TIMEOUT_MS = 30_000;
+    private static final long SHUTDOWN_TIMEOUT_MS = 15_000;
 
     private static volatile String startupReason = "Kafka is starting.";
     private static volatile Health health;

@@ -2,6 +2,8 @@ package dujiang;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
+import java.io.OutputStream;
+import java.io.PrintStream;
 import java.io.UncheckedIOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
@@ -103,8 +105,8 @@ public final class Volume {
 
         String voters = cluster.path("initialized").asBoolean() ? "--no-initial-controllers" : "--initial-controllers=" + initialVoters();
         String[] arguments = {"format", "--config=" + settingsFile, "--cluster-id=" + Cluster.id("cluster"), voters};
-        if (StorageTool.execute(arguments, System.err) != 0) {
-            throw new IOException("Kafka could not format the volume; the lines above give the cause");
+        if (StorageTool.execute(arguments, new PrintStream(OutputStream.nullOutputStream())) != 0) {
+            throw new IOException("Kafka could not format the volume; replace this member");
         }
 
         Files.delete(settingsFile);

@@ -5,7 +5,7 @@ spec:
   versions: ["4.3.2", "4.4.0"]
   memory_mib: 768
   start_timeout_s: 300
-  grace_period_s: 45
+  grace_period_s: 30
   command: [sh, start.sh]
   files:
     - start.sh
@@ -19,6 +19,7 @@ spec:
     - Health.java
     - Maintenance.java
     - Member.java
+    - PasswordCheck.java
     - TopicPolicy.java
     - Volume.java
   parameters:
@@ -59,7 +60,7 @@ spec:
     bindings:
       KAFKA_BOOTSTRAP_SERVERS: $(HOST):9092
       KAFKA_SECURITY_PROTOCOL: SASL_PLAINTEXT
-      KAFKA_SASL_MECHANISM: SCRAM-SHA-512
+      KAFKA_SASL_MECHANISM: PLAIN
       KAFKA_SASL_USERNAME: $(USER)
       KAFKA_SASL_PASSWORD: $(PASSWORD)
-      KAFKA_SASL_JAAS_CONFIG: org.apache.kafka.common.security.scram.ScramLoginModule required username="$(USER)" password="$(PASSWORD)";
+      KAFKA_SASL_JAAS_CONFIG: org.apache.kafka.common.security.plain.PlainLoginModule required username="$(USER)" password="$(PASSWORD)";

@@ -20,7 +20,10 @@ const BUCKET: &str = "/v1/buckets/web?scope=emei/web/dev";
 fn with_bucket(quota_mib: Option<u32>) -> Value {
     let mut application = web("web.localhost");
     application["spec"]["database"] = json!(false);
-    application["spec"]["bucket"] = json!(quota_mib.map(|quota_mib| BucketSpec { quota_mib }));
+    application["spec"]["bucket"] = json!(quota_mib.map(|quota_mib| BucketSpec {
+        quota_mib,
+        mount: false
+    }));
     application
 }
 

@@ -215,6 +215,7 @@ fn check_platform_support(
     let features = |spec: &ApplicationSpec| {
         [
             spec.volume.is_some(),
+            spec.bucket.is_some_and(|bucket| bucket.mount),
             spec.template().needs_lease(),
             spec.members.is_some(),
             !spec.uses.is_empty(),
@@ -227,7 +228,7 @@ fn check_platform_support(
     if cluster.is_platform_upgrading() && changes.any(|(is_used, was_used)| is_used && !was_used) {
         return Err(ApiError::new(
             Code::Rejected,
-            "a singleton, a volume, a service or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
+            "a singleton, a volume, a mounted bucket, a service or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
         ));
     }
     Ok(())

@@ -28,6 +28,9 @@ pub struct CacheSpec {
 pub struct BucketSpec {
     /// The size in MiB beyond which uploads are refused.
     pub quota_mib: u32,
+    /// Whether every instance also sees the bucket as the directory `/shared`, for files that are written once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mount: bool,
 }
 
 /// The persistent directory of the application with the same name, which is stored in the object store.

@@ -24,8 +24,8 @@ use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
     agent, apply, bucket_archive, control, db, diff, doctor, down, gateway, guard, init, join,
-    mainframe, manifest, mount_volume, s3_gateway, store, support_bundle, telemetry, token, up,
-    watchdog,
+    mainframe, manifest, mount_volume, pass_fuse_device, s3_gateway, store, support_bundle,
+    telemetry, token, up, watchdog,
 };
 
 const AFTER_HELP: &str = "\
@@ -185,6 +185,7 @@ register! {
         S3Gateway => s3_gateway,
         BucketArchive => bucket_archive,
         MountVolume => mount_volume,
+        PassFuseDevice => pass_fuse_device,
         Watchdog => watchdog,
         Sidecar => sidecar,
         DatabaseProxy => database_proxy,

@@ -12,6 +12,7 @@
 //! its routes from the host's gateway, so it needs no control plane.
 
 mod bucket;
+mod bucket_mount;
 mod cache;
 mod context;
 mod database;

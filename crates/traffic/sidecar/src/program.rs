@@ -17,6 +17,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
 use tokio::process::{Child, Command};
 
+use crate::bucket_mount::BucketMount;
 use crate::context::Context;
 use crate::services;
 
@@ -46,6 +47,7 @@ pub struct Sandbox {
 
 pub(crate) struct Program {
     child: Child,
+    bucket_mount: Option<BucketMount>,
     sandbox: Option<Arc<sandbox::Sandbox>>,
     /// The relay of a sandboxed program's output; `None` without a sandbox. It is the last field, so that it is dropped
     /// after the program's processes have been killed.
@@ -56,6 +58,7 @@ impl Program {
     pub(crate) fn start(
         launch: &Launch,
         sandbox: Option<Arc<sandbox::Sandbox>>,
+        bucket_mount: Option<BucketMount>,
         program: &str,
         Invocation { args, env }: Invocation,
     ) -> io::Result<Self> {
@@ -80,6 +83,7 @@ impl Program {
         child
             .map(|child| Self {
                 child,
+                bucket_mount,
                 sandbox,
                 _output: output,
             })
@@ -87,7 +91,14 @@ impl Program {
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
-        let status = self.child.wait().await;
+        let status = match &mut self.bucket_mount {
+            Some(mount) => tokio::select! {
+                biased;
+                error = mount.failure() => Err(error),
+                status = self.child.wait() => status,
+            },
+            None => self.child.wait().await,
+        };
         terminate_group();
         status
     }

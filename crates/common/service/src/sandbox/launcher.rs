@@ -25,6 +25,7 @@ use super::bubblewrap;
 use super::cgroup::{Cgroup, TASKS_MAX};
 use super::disk::{self, DiskMonitor, Eviction};
 use super::egress::Egress;
+use super::fuse::Fuse;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
 use super::seccomp;
@@ -394,6 +395,33 @@ impl Sandbox {
         command.arg("--").arg(program);
 
         command
+    }
+
+    /// Shows a FUSE file system at `target` to all later commands, and returns the command of its `engine`. The engine has
+    /// the program's user, network and limits, and a process namespace of its own. It needs the option `auto_unmount`.
+    ///
+    /// Drop the command after spawning it, so that accesses fail instead of waiting if the engine exits.
+    pub fn mount_fuse(
+        &mut self,
+        target: &str,
+        engine: &str,
+        variables: &BTreeMap<String, String>,
+    ) -> io::Result<Command> {
+        let Some(Ok(volume)) = self.disk.as_ref().map(|disk| &disk.volume) else {
+            return Err(io::Error::other(
+                "the host needs an agent that runs as root, with namespaces, cgroups and loop devices",
+            ));
+        };
+        let fuse = Fuse::mount(&self.spec, &volume.namespace_path())?;
+
+        let common = self.mounts.len();
+        self.mounts.extend(fuse.engine_mounts);
+        let mut command = self.command(engine, variables);
+        command.stdin(fuse.device);
+
+        self.mounts.truncate(common);
+        self.mounts.push(Mount::writable(fuse.dir).at(target));
+        Ok(command)
     }
 
     /// Like [`Self::command`], for a program of the platform that becomes the sandbox's user by itself. It has no environment.

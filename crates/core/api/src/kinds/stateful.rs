@@ -1,4 +1,4 @@
-//! Validation of an application's singletons and volume.
+//! Validation of an application's singletons, volume and shared directory.
 
 use dujiang_types::FieldErrors;
 
@@ -15,6 +15,12 @@ pub(super) fn validate(
     old: Option<&Application>,
     errors: &mut FieldErrors,
 ) {
+    errors.require(
+        spec.image.is_none() || spec.bucket.is_none_or(|bucket| !bucket.mount),
+        "spec.bucket.mount",
+        "a Pod cannot mount its bucket; use the S3 API, or remove `image`",
+    );
+
     if !spec.template().needs_lease() {
         return;
     }
@@ -73,6 +79,7 @@ mod tests {
     #[test]
     fn refuses_what_could_run_or_write_twice() {
         let volume = json!({"quota_mib": 64});
+        let shared = json!({"quota_mib": 64, "mount": true});
         let worker = |singleton: bool| json!({"beat": {"command": ["x"], "singleton": singleton}});
 
         for (fields, is_valid) in [
@@ -85,6 +92,8 @@ mod tests {
                 false,
             ),
             (json!({"volume": volume}), false),
+            (json!({"bucket": shared, "instances": 2}), true),
+            (json!({"bucket": shared, "image": "x"}), false),
             (json!({"singleton": true, "instances": 2}), false),
             (json!({"processes": worker(true), "instances": 2}), true),
             (json!({"processes": worker(true), "image": "x"}), false),

@@ -15,6 +15,7 @@ pub mod join;
 pub mod mainframe;
 pub mod manifest;
 pub mod mount_volume;
+pub mod pass_fuse_device;
 pub mod s3_gateway;
 pub mod store;
 mod store_backup;

@@ -184,6 +184,13 @@ async fn gitea_is_redeployed_moved_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and SeaweedFS"]
+async fn shared_volume_is_visible_everywhere_and_restored() {
+    let cluster = empty_platform().await;
+    run(&mut python(&cluster, "shared_volume.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and PyPI"]
 async fn synapse_never_runs_twice() {
     let cluster = empty_platform().await;

@@ -1,0 +1,101 @@
+//! Shows the application's bucket as the directory `/shared`, with s3fs (ADR 0150).
+//!
+//! s3fs runs in the program's sandbox, and is an ordinary client of the sidecar's bucket endpoint.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+
+use dujiang_api::bindings::{BUCKET_REGION, Ports};
+use dujiang_service::sandbox::Sandbox;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::context::Context;
+
+const MOUNT_PATH: &str = "/shared";
+const ENGINE: &str = "/usr/bin/s3fs";
+/// s3fs insists on an empty directory as its mount point, although the file system is already mounted elsewhere.
+const UNUSED_MOUNT_POINT: &str = "/dev/shm";
+/// * With `nomultipart`, a file is one upload, which leaves nothing behind if it fails.
+/// * `nocopyapi` is needed because SeaweedFS cannot copy a folder marker.
+/// * `complement_stat`, `umask` and `uid` open the objects that the S3 API or another host's user ID has written.
+/// * The default of `stat_cache_expire` would hide another instance's changes for 15 minutes.
+const OPTIONS: &str = "use_path_request_style,sigv4,auto_unmount,nomultipart,nocopyapi,complement_stat,umask=0077,stat_cache_expire=1";
+
+/// The process that serves `/shared`. Dropping this value kills the process.
+pub(crate) struct BucketMount(Child);
+
+impl BucketMount {
+    /// Adds the directory to `sandbox`, whose program runs as `uid`. A program that starts before s3fs is ready waits.
+    pub(crate) fn start(
+        context: &Context,
+        sandbox: Option<(&mut Sandbox, u32)>,
+        ports: Ports,
+    ) -> io::Result<Self> {
+        Self::spawn(context, sandbox, ports).map_err(|error| {
+            io::Error::other(format!("cannot mount the bucket at {MOUNT_PATH}: {error}"))
+        })
+    }
+
+    fn spawn(
+        context: &Context,
+        sandbox: Option<(&mut Sandbox, u32)>,
+        ports: Ports,
+    ) -> io::Result<Self> {
+        let (sandbox, uid) = sandbox.ok_or_else(|| {
+            io::Error::other("the program runs without a sandbox; use `dujiang app exec`")
+        })?;
+        if !Path::new(ENGINE).exists() {
+            return Err(io::Error::other("install the package s3fs on this host"));
+        }
+
+        let variables = BTreeMap::from([
+            ("AWSACCESSKEYID".to_owned(), context.name.clone()),
+            (
+                "AWSSECRETACCESSKEY".to_owned(),
+                context.key.bucket_secret().0,
+            ),
+        ]);
+        let options = format!(
+            "url=http://127.0.0.1:{},endpoint={BUCKET_REGION},uid={uid},gid={uid},{OPTIONS}",
+            ports.bucket
+        );
+
+        Command::from(sandbox.mount_fuse(MOUNT_PATH, ENGINE, &variables)?)
+            .args([&context.name, UNUSED_MOUNT_POINT, "-f", "-o", &options])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map(Self)
+    }
+
+    /// Waits until s3fs exits, and returns the reason. A mount cannot be repaired, so the instance must then restart.
+    pub(crate) async fn failure(&mut self) -> io::Error {
+        let (output, errors) = tokio::join!(
+            last_line(self.0.stdout.as_mut()),
+            last_line(self.0.stderr.as_mut())
+        );
+
+        match self.0.wait().await {
+            Ok(status) => io::Error::other(format!(
+                "the mount of {MOUNT_PATH} has ended with {status}; its last message was: {}",
+                errors.or(output).unwrap_or_default()
+            )),
+            Err(error) => error,
+        }
+    }
+}
+
+/// Reads a stream to its end. The other lines are dropped, because they would mix with the output of a command.
+async fn last_line(stream: Option<impl AsyncRead + Unpin>) -> Option<String> {
+    let mut lines = BufReader::new(stream?).split(b'\n');
+    let mut last = None;
+    while let Ok(Some(line)) = lines.next_segment().await {
+        last = Some(String::from_utf8_lossy(&line).into_owned());
+    }
+
+    last
+}

@@ -1,0 +1,134 @@
+"""Takes an application with a shared volume through a full quota, a dead mount, a backup and a restore of its bucket.
+
+It needs root, a running platform, and the variables that suite.py describes.
+"""
+
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+
+import cluster
+from applications import WORKSPACE
+from clients import Client
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, dujiang, run, unique, wait_for
+from deployments import ROOT, member, report
+from stateful import restore_to
+
+MANIFEST = """
+name: {name}
+owner: records
+command: python3 -m http.server --directory /shared $PORT
+bucket: {{ quota_mib: 100, mount: true }}
+hostnames: [{name}.localhost]
+routes: [{{ prefix: / }}]
+"""
+# Larger than one part of the multipart upload with which a restore stores the object.
+LARGE_MIB = 40
+
+
+class Gallery:
+    """A file server for the shared volume, with an instance in each data center."""
+
+    def __init__(self, name):
+        self.name = name
+        self.client = Client(f"{name}.localhost")
+
+        project = Path(WORKSPACE.name, name)
+        project.mkdir()
+        (project / "dujiang.yaml").write_text(MANIFEST.format(name=name))
+        member().run("app", "deploy", project)
+
+    def shell(self, script):
+        return member().run("app", "exec", self.name, "--", "sh", "-ec", script)
+
+    def s3(self, key, *options):
+        """Sends a request to the S3 API from within the application."""
+        signature = '--aws-sigv4 aws:amz:$AWS_REGION:s3 -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY -H x-amz-content-sha256:UNSIGNED-PAYLOAD'
+        return self.shell(f"curl -sS --fail {signature} {' '.join(options)} $AWS_ENDPOINT_URL/$BUCKET_NAME/{key}")
+
+    def wait_for_status(self, path, status):
+        def statuses():
+            return {self.client.via(dc).request(path).status for dc in DATA_CENTERS}
+
+        wait_for(f"{status} for {path} in every data center", statuses, lambda seen: seen == {status})
+
+    def mounts(self):
+        """The s3fs processes of the instances."""
+        bucket = cluster.id_of("application", self.name)
+        return cluster.find_processes(lambda _, arguments: arguments[:2] == ["/usr/bin/s3fs", bucket])
+
+
+def share(gallery, neighbor):
+    gallery.shell("mkdir /shared/album /shared/empty; echo first > /tmp/f; cp /tmp/f /shared/album/f; mv /shared/album/f /shared/album/first")
+    gallery.wait_for_status("/album/first", 200)
+    neighbor.wait_for_status("/album/first", 404)
+
+    gallery.s3("note", "-X PUT -d note -H content-type:text/x-note -H x-amz-meta-author:li -H x-amz-tagging:kind=memo")
+    gallery.wait_for_status("/note", 200)
+
+
+def fill(gallery):
+    output = gallery.shell("head -c 101M /dev/zero > /tmp/f; cp /tmp/f /shared/too-large 2>&1 || true")
+    assert "Operation not permitted" in output, output
+    gallery.wait_for_status("/album/first", 200)
+
+
+def kill_mounts(gallery):
+    killed = wait_for("the mounts", gallery.mounts)
+    for process in killed:
+        assert "\nUid:\t0\t" not in (process / "status").read_text(), "s3fs runs as root"
+        os.kill(int(process.name), signal.SIGKILL)
+
+    wait_for("new mounts", lambda: set(gallery.mounts()) - set(killed), lambda mounts: len(mounts) == len(killed))
+    gallery.wait_for_status("/album/first", 200)
+
+
+def restore(gallery):
+    """A damaged backup changes nothing. An intact backup returns content and metadata. A second restore undoes the first."""
+    gallery.shell(f"head -c {LARGE_MIB}M /dev/urandom > /tmp/f; cp /tmp/f /shared/large; sha256sum /shared/large > /shared/sums")
+    member().run("app", "backup", gallery.name)
+    moment = run("date", "--utc", "+%FT%T.%NZ").strip()
+    gallery.shell("rm /shared/album/first /shared/note; touch /shared/later")
+
+    uid = cluster.get("bucket", gallery.name)["metadata"]["uid"]
+    pack = max(DATA.glob(f"*/_volumes/{uid}/*/data/*/*"), key=lambda path: path.stat().st_size)
+    intact = pack.read_bytes()
+    pack.write_bytes(bytes(len(intact)))
+    assert "restic dump failed" in restore_to(gallery, moment, EXIT_FAILED)
+    gallery.wait_for_status("/later", 200)
+
+    pack.write_bytes(intact)
+    log = restore_to(gallery, moment)
+    gallery.wait_for_status("/later", 404)
+    gallery.wait_for_status("/album/first", 200)
+    gallery.shell("sha256sum --check /shared/sums; test -d /shared/empty")
+
+    headers = gallery.s3("note", "--head").lower()
+    for header in ["content-type: text/x-note", "x-amz-meta-author: li", "x-amz-tagging-count: 1"]:
+        assert header in headers, headers
+
+    restore_to(gallery, re.search(r"the replaced files are in backup \S+ of (\S+)", log)[1])
+    gallery.wait_for_status("/later", 200)
+    wait_for("the other copies to be erased", lambda: "inactive_copies" not in cluster.get("bucket", gallery.name)["status"])
+
+
+def main():
+    with cluster.in_scope(cluster.PLATFORM):
+        dujiang("apply", "-f", ROOT / "examples/storage.yaml")
+
+    gallery = Gallery(unique("gallery"))
+    share(gallery, Gallery(unique("neighbor")))
+    for phase in [fill, kill_mounts, restore]:
+        report(f"== {phase.__name__}")
+        phase(gallery)
+
+    report("passed")
+
+
+if __name__ == "__main__":
+    with WORKSPACE:
+        main()
