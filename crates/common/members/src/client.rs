@@ -79,7 +79,7 @@ impl MemberClient {
         let others = (0..count).filter(|index| self.own.is_none_or(|own| own.index != *index));
 
         join_all(others.map(|index| self.watch_member(index))).await;
-        pending().await
+        pending::<()>().await;
     }
 
     async fn watch_member(&self, index: usize) {

@@ -139,26 +139,8 @@ pub(crate) fn advance(
     } else {
         reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
     };
-    let absent = spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc));
-    let (state, reason) = progress
-        .or_else(|| {
-            absent.map(|dc| {
-                (
-                    ConditionStatus::Unknown,
-                    absence(dc, &status, hosts.is_empty()),
-                )
-            })
-        })
-        .unwrap_or_else(|| {
-            (
-                ConditionStatus::True,
-                if spec.singleton {
-                    format!("revision {revision} is deployed as a singleton")
-                } else {
-                    format!("revision {revision} runs in all data centers")
-                },
-            )
-        });
+    let (state, reason) =
+        progress.unwrap_or_else(|| final_state(application, &status, hosts, revision));
     let since = previous
         .filter(|condition| condition.reason == reason)
         .map_or(now, |condition| condition.since);
@@ -172,6 +154,30 @@ pub(crate) fn advance(
 
     remove_unused_revisions(&mut status, revision, candidate);
     status
+}
+
+/// The status and reason for the application's condition once all reporting data centers run `revision`.
+fn final_state(
+    application: &Application,
+    status: &ApplicationStatus,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+    revision: u64,
+) -> (ConditionStatus, String) {
+    let spec = &application.spec;
+    match spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc)) {
+        Some(dc) => (
+            ConditionStatus::Unknown,
+            absence(dc, status, hosts.is_empty()),
+        ),
+        None if spec.singleton => (
+            ConditionStatus::True,
+            format!("revision {revision} is deployed as a singleton"),
+        ),
+        None => (
+            ConditionStatus::True,
+            format!("revision {revision} runs in all data centers"),
+        ),
+    }
 }
 
 /// Keeps only the revisions that have instances, the `revision` of the spec, and the `candidate` of a canary.
@@ -358,7 +364,7 @@ impl Rollout<'_> {
             (report.revision == set.revision).then_some(report)
         };
         let health = |dc: &DcId| Some(&report(dc)?.member.as_ref()?.health);
-        let can_commit = |dc: &DcId| health(dc).is_some_and(|health| health.ready);
+        let can_commit = |dc: &DcId| health(dc).is_some_and(|health| health.serves(false));
         let lagging_other = |own: &DcId| {
             states
                 .keys()

@@ -1,4 +1,4 @@
-//! The schedule and the retention that the restic backups of volumes and services share.
+//! The schedule and the retention that the restic backups of volumes, buckets and services share.
 
 use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
 use dujiang_api::bucket::FileBackup;
@@ -8,7 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The most scheduled backups within the retention period, which bounds the size of a status.
 const SCHEDULED_MAX: u16 = 96;
-/// The number of backups at which a user cannot request another.
+/// The number of backups at which a user cannot request another. Backups expire only by age, so that no user can
+/// displace the good backups with new ones.
 pub const BACKUPS_MAX: usize = SCHEDULED_MAX as usize + 32;
 /// No scheduled backup starts while this many backups of the same kind are running.
 pub const CONCURRENT_MAX: usize = 2;

@@ -1,7 +1,7 @@
 //! The members of a clustered application: one process in each data center, with a stable address, a local volume and
 //! named TCP ports (ADR 0151).
 //!
-//! For example, `orders` runs MariaDB in three data centers. Its members are `orders-0` to `orders-2`, at 127.64.3.1 to
+//! For example, `orders` runs a database in three data centers. Its members are `orders-0` to `orders-2`, at 127.64.3.1 to
 //! 127.64.3.3. Those addresses exist only in the sandboxes of the members and of the applications that use `orders`.
 //! There, a sidecar accepts each connection, and carries the connection to the member's host under mutual TLS.
 

@@ -80,7 +80,9 @@ impl LocalMember<'_> {
             .repository
             .as_ref()
             .ok_or(io::ErrorKind::InvalidInput)?;
-        Restic::open(repository, &request.uid, &request.passwords, key_version)
+        let mut restic = Restic::open(repository, &request.uid, &request.passwords, key_version)?;
+        restic.file = BACKUP_FILE;
+        Ok(restic)
     }
 
     async fn start(&self, script: DataScript) -> io::Result<Tunnel> {
@@ -107,7 +109,7 @@ impl LocalMember<'_> {
         let mut bytes = 0;
         let count = &mut bytes;
         let id = restic
-            .back_up(BACKUP_FILE, |mut input| async move {
+            .back_up(|mut input| async move {
                 *count = run_script(tunnel, empty(), async { Ok(()) }, &mut input).await?;
                 Ok(())
             })
@@ -145,7 +147,7 @@ impl LocalMember<'_> {
                     .send(output)
                     .map_err(|_| io::ErrorKind::BrokenPipe.into())
             };
-            restic.dump(&backup.id, BACKUP_FILE, pass_on).await?;
+            restic.dump(&backup.id, pass_on).await?;
             confirm
                 .send(())
                 .map_err(|()| io::ErrorKind::BrokenPipe.into())

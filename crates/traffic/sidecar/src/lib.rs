@@ -46,12 +46,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::bucket_mount::BucketMount;
 use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::egress::Egress;
 use crate::ingress::Upstream;
 pub use crate::member::LocalVolume;
-use crate::member::{MemberSetup, Scripts};
+use crate::member::{Member, MemberSetup, Scripts};
 use crate::program::Program;
 pub use crate::program::{Launch, Sandbox};
 
@@ -117,7 +118,7 @@ async fn serve(
         })
         .transpose()?;
     let sandbox = match &options.launch {
-        Some(launch) => sandbox::create(launch, template, setup.as_ref())?.map(Arc::new),
+        Some(launch) => sandbox::create(launch, template, setup.as_ref())?,
         None => None,
     };
     let network = sandbox
@@ -141,27 +142,20 @@ async fn serve(
         None => None,
     };
 
-    let mut member = None;
-    let mut program = None;
-    if let Some(launch) = &options.launch {
-        let own = setup.as_ref().map(MemberSetup::variables);
-        let invocation =
-            program::invocation(&context, launch, sandbox.as_deref(), template, ports, own)?;
-
-        if let Some((setup, sandbox)) = setup.zip(sandbox.clone()) {
-            let scripts = Scripts::new(sandbox, invocation.env.clone());
-            let prepared = Arc::new(setup.into_member(network.clone(), scripts)?);
-            member::prepare(&prepared)?;
-            member::listen_for_peers(&prepared, &mut endpoints)?;
-            member = Some(prepared);
+    let (mut program, member) = match &options.launch {
+        Some(launch) => {
+            let start = Start {
+                launch,
+                sandbox,
+                setup,
+                template,
+                ports,
+            };
+            let (program, member) = start.run(&context, &mut endpoints)?;
+            (Some(program), member)
         }
-        program = Some(Program::start(
-            launch,
-            sandbox,
-            &template.command,
-            invocation,
-        )?);
-    }
+        None => (None, None),
+    };
     on_start(ports.program);
 
     let grace = options.template.grace_period();
@@ -226,6 +220,55 @@ fn open_endpoints(
         services,
         bucket,
     })
+}
+
+/// Everything that is prepared before the sidecar starts its program.
+struct Start<'a> {
+    launch: &'a Launch,
+    sandbox: Option<dujiang_service::sandbox::Sandbox>,
+    /// The member that the program runs as, if the application has members.
+    setup: Option<MemberSetup>,
+    template: &'a InstanceTemplate,
+    ports: Ports,
+}
+
+impl Start<'_> {
+    /// Starts the program, after the mount of its bucket and the endpoints of its peers.
+    fn run(
+        mut self,
+        context: &Context,
+        endpoints: &mut JoinSet<()>,
+    ) -> io::Result<(Program, Option<Arc<Member>>)> {
+        let Self {
+            launch,
+            template,
+            ports,
+            ..
+        } = self;
+        let own = self.setup.as_ref().map(MemberSetup::variables);
+        let invocation =
+            program::invocation(context, launch, self.sandbox.as_ref(), template, ports, own)?;
+
+        let uid = launch.sandbox.as_ref().map(|options| options.uid);
+        let bucket_mount = template
+            .bucket
+            .is_some_and(|bucket| bucket.mount)
+            .then(|| BucketMount::start(context, self.sandbox.as_mut().zip(uid), ports))
+            .transpose()?;
+
+        let sandbox = self.sandbox.map(Arc::new);
+        let mut member = None;
+        if let Some((setup, sandbox)) = self.setup.zip(sandbox.clone()) {
+            let network = sandbox.network().clone();
+            let scripts = Scripts::new(sandbox, invocation.env.clone());
+            let prepared = Arc::new(setup.into_member(network, scripts)?);
+            member::prepare(&prepared, endpoints)?;
+            member = Some(prepared);
+        }
+
+        let program = Program::start(launch, sandbox, bucket_mount, &template.command, invocation)?;
+        Ok((program, member))
+    }
 }
 
 type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;

@@ -14,12 +14,9 @@ use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Work
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
 
-use super::schedule::{SCHEDULED_MAX, retention};
 use super::task::{self, COPY_TIMEOUT_S, Outcome};
+use crate::file_backups::{BACKUPS_MAX, repository, retention};
 
-/// The number of backups at which a user cannot request another. Backups expire only by age, so that no user can
-/// displace the good backups with new ones.
-const BACKUPS_MAX: usize = SCHEDULED_MAX as usize + 32;
 const NOTHING_TO_BACK_UP: &str =
     "the application has no volume or bucket to back up; for a database, run `dujiang db backup`";
 
@@ -150,7 +147,7 @@ async fn back_up<K: BucketBacked>(
         })?,
     };
 
-    let oldest = cluster.now() - retention(task::repository(cluster)?.schedule);
+    let oldest = cluster.now() - retention(repository(cluster)?.schedule);
     let backups = &mut files.status.backups;
     state.expired = backups
         .extract_if(.., |backup| backup.time < oldest)

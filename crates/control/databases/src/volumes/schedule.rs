@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use dujiang_api::Object;
-use dujiang_api::backup::BackupSchedule;
 use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec};
 use dujiang_api::command::BackupVolume;
 use dujiang_api::operation::OperationSpec;
@@ -16,27 +15,12 @@ use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_store::Txn;
 use dujiang_types::AppId;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::task;
+use crate::file_backups::{BackupHistory, CONCURRENT_MAX, repository};
 
-/// The most scheduled backups within the retention period, which bounds the size of a volume's status.
-pub(super) const SCHEDULED_MAX: u16 = 96;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The time from a volume's creation to its first backup, and from a failed backup to the next attempt.
-const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(30);
-/// No scheduled backup starts while this many backups of volumes and buckets are running.
-const CONCURRENT_MAX: usize = 2;
-
-/// How long a volume's backups are kept: as long as the full backups of a database.
-pub(super) fn retention(schedule: BackupSchedule) -> SignedDuration {
-    SignedDuration::from_hours(i64::from(schedule.full_hours) * i64::from(schedule.retention))
-}
-
-fn interval(schedule: BackupSchedule) -> SignedDuration {
-    SignedDuration::from_hours(schedule.differential_hours.into())
-        .max(retention(schedule) / i32::from(SCHEDULED_MAX))
-}
 
 /// The controller that starts at most one backup a minute. Its only queue key is [`SINGLETON`].
 pub(crate) struct VolumeBackupScheduler;
@@ -90,8 +74,8 @@ struct Survey<'a, K: BucketBacked> {
 impl<'a, K: BucketBacked> Survey<'a, K> {
     fn of(cluster: &Cluster, cache: &'a ResourceCache) -> Self {
         let now = cluster.now();
-        let schedule = task::repository(cluster).map(|repository| repository.schedule);
-        let interval = interval(schedule.unwrap_or_default());
+        let schedule = repository(cluster).map(|repository| repository.schedule);
+        let schedule = schedule.unwrap_or_default();
         let can_start = task::check_support::<K>(cluster).is_ok();
 
         let is_busy = |files: &Object<K>| {
@@ -108,21 +92,18 @@ impl<'a, K: BucketBacked> Survey<'a, K> {
                 continue;
             }
 
-            let created_at = files.metadata.created_at.unwrap_or_default();
-            let has_failed = files.status.backup_failure.is_some();
-            let due_at = files
-                .status
-                .backups
-                .last()
-                .filter(|backup| backup.replaced_at.is_none() && !has_failed)
-                .map_or(created_at, |backup| backup.time + interval);
+            let history = BackupHistory {
+                created_at: files.metadata.created_at.unwrap_or_default(),
+                last: files.status.backups.last(),
+                has_failed: files.status.backup_failure.is_some(),
+                scheduled_at: files.status.backup_scheduled_at,
+            };
             overdue.push((
                 vec![("application", files.id().to_owned())],
-                f64::from(has_failed || now > due_at + interval),
+                f64::from(history.is_overdue(schedule, now)),
             ));
 
-            let is_due = now >= due_at && now >= attempted_at(files) + RETRY_DELAY;
-            if can_start && is_due && !is_busy(files) {
+            if can_start && history.is_due(schedule, now) && !is_busy(files) {
                 due.push(files);
             }
         }

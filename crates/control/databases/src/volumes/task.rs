@@ -1,6 +1,5 @@
 //! Runs the task that backs up or restores a volume or a bucket, on a host of the object store.
 
-use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::bucket::{BucketBacked, BucketSpec, FileBackup};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::operation::Operation;
@@ -13,6 +12,8 @@ use dujiang_control_core::operations::Lock;
 use dujiang_hosts::{tasks, work_report};
 use dujiang_types::AppId;
 use dujiang_types::versioned_secret::VersionedSecret;
+
+use crate::file_backups::repository;
 
 /// The timeout of a step that copies a whole volume, in seconds.
 pub(super) const COPY_TIMEOUT_S: u64 = 12 * 3_600;
@@ -27,13 +28,6 @@ pub(super) enum Outcome {
 /// The lock that keeps a backup from expiring what a restore reads.
 pub(super) fn lock(application: &AppId) -> Lock {
     Lock::exclusive("volume", application.as_str())
-}
-
-pub(super) fn repository(cluster: &Cluster) -> ApiResult<BackupRepositorySpec> {
-    let cache = cluster.unguarded_snapshot();
-    let repository = cache.get::<BackupRepositorySpec>(DEFAULT_REPOSITORY);
-
-    repository.map(|repository| repository.spec.clone()).ok_or_else(|| rejected("volumes and buckets are backed up to the BackupRepository `default`; ask an administrator to apply one"))
 }
 
 pub(super) fn is_bucket<K: BucketBacked>() -> bool {

@@ -99,8 +99,7 @@ impl Workflow for BackupWorkflow {
     }
 }
 
-/// Fails if the service has so many backups that a user cannot add another. Backups expire only by age, so that no user
-/// can displace the good backups with new ones.
+/// Fails if the service has so many backups that a user cannot add another.
 pub(super) fn check_room(service: &Service) -> ApiResult<()> {
     if service.status.backups.len() >= BACKUPS_MAX {
         return Err(rejected(format!(

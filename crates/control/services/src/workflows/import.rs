@@ -76,7 +76,7 @@ impl Workflow for ImportWorkflow {
             Outcome::Succeeded(outcome) => {
                 operation
                     .status
-                    .log("completed", outcome.summary, cluster.now())
+                    .log("completed", outcome.summary, cluster.now());
             }
             // There is nothing to undo, and a repetition would lack the dump.
             Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),

@@ -82,7 +82,7 @@ impl Workflow for RestoreWorkflow {
         match task::poll(cluster, operation, &params.service, action).await? {
             Outcome::Running => return Ok(Progress::Waiting),
             Outcome::Succeeded(outcome) => {
-                operation.status.log(event, outcome.summary, cluster.now())
+                operation.status.log(event, outcome.summary, cluster.now());
             }
             Outcome::Failed(cause) if step == RestoreStep::Verify => {
                 return Err(task::backup_failure(cluster, service, cause).await);

@@ -22,5 +22,6 @@ mod snapshot;
 mod tests;
 
 pub(crate) use backup::run_task;
+pub(crate) use restic::Restic;
 pub(crate) use server::MountStatus;
 pub use server::{MountSettings, serve};

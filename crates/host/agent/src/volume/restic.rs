@@ -1,13 +1,15 @@
-//! Drives restic, which encrypts, deduplicates and verifies the backups of volumes.
+//! Drives restic, which encrypts, deduplicates and verifies the backups of volumes, buckets and services.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_assignment::volume_task::VolumeTask;
 use dujiang_service::s3::signature::Credentials;
 use dujiang_service::{files, watchdog};
+use dujiang_types::versioned_secret::VersionedSecret;
 use serde::Deserialize;
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
@@ -22,21 +24,34 @@ struct Summary {
 }
 
 /// The restic repository of one volume and one version of the platform secret.
-pub(super) struct Restic {
+pub(crate) struct Restic {
     env: BTreeMap<&'static str, String>,
     ca_file: Option<PathBuf>,
     /// The name of the only file in a snapshot.
-    pub(super) file: &'static str,
+    pub(crate) file: &'static str,
 }
 
 impl Restic {
-    pub(super) fn new(task: &VolumeTask, key_version: u32) -> io::Result<Self> {
-        let repository = &task.repository;
+    pub(crate) fn new(task: &VolumeTask, key_version: u32) -> io::Result<Self> {
+        Self::open(
+            &task.repository,
+            &task.volume_uid,
+            &task.passwords,
+            key_version,
+        )
+    }
+
+    /// Describes the restic repository of the volume, bucket or service with this UID. Does not create the repository.
+    pub(crate) fn open(
+        repository: &BackupRepositorySpec,
+        uid: &str,
+        passwords: &VersionedSecret,
+        key_version: u32,
+    ) -> io::Result<Self> {
         let path = repository
             .path
-            .join(format!("_volumes/{}/{key_version}", task.volume_uid));
-        let password = task
-            .passwords
+            .join(format!("_volumes/{uid}/{key_version}"));
+        let password = passwords
             .get(key_version)
             .ok_or_else(|| io::Error::other("the platform no longer has the backup's key"))?;
 
@@ -75,7 +90,7 @@ impl Restic {
     }
 
     /// Creates the repository if necessary, and removes the locks of interrupted commands.
-    pub(super) async fn prepare(&self) -> io::Result<()> {
+    pub(crate) async fn prepare(&self) -> io::Result<()> {
         // `init` refuses an existing repository, so a failure for another reason destroys nothing.
         if let Err(error) = self.run(&["unlock"]).await {
             self.run(&["init"])
@@ -86,7 +101,7 @@ impl Restic {
     }
 
     /// Stores the image that `write` produces, verifies the whole repository, and returns the ID of the snapshot.
-    pub(super) async fn back_up<F: Future<Output = io::Result<()>>>(
+    pub(crate) async fn back_up<F: Future<Output = io::Result<()>>>(
         &self,
         write: impl FnOnce(ChildStdin) -> F,
     ) -> io::Result<String> {
@@ -116,7 +131,7 @@ impl Restic {
     }
 
     /// Passes the image of the snapshot `id` to `read`. restic verifies the hash of each part that it outputs.
-    pub(super) async fn dump<F: Future<Output = io::Result<()>>>(
+    pub(crate) async fn dump<F: Future<Output = io::Result<()>>>(
         &self,
         id: &str,
         read: impl FnOnce(ChildStdout) -> F,
@@ -130,7 +145,7 @@ impl Restic {
         }
     }
 
-    pub(super) async fn forget(&self, id: &str) -> io::Result<()> {
+    pub(crate) async fn forget(&self, id: &str) -> io::Result<()> {
         self.run(&["forget", id, "--prune"]).await.map(drop)
     }
 

@@ -33,11 +33,11 @@ use crate::context::accept_up_to;
 use crate::program::Program;
 use crate::services::CONNECTIONS_MAX;
 
-/// Listens on the other members' addresses, so that the server finds its peers there as soon as it starts.
-pub(crate) fn listen_for_peers(
-    member: &Arc<Member>,
-    endpoints: &mut JoinSet<()>,
-) -> io::Result<()> {
+/// Writes the cluster file, and listens on the other members' addresses, so that the server finds its peers as soon as
+/// it starts.
+pub(crate) fn prepare(member: &Arc<Member>, endpoints: &mut JoinSet<()>) -> io::Result<()> {
+    cluster_file::write(member, &mut String::new())?;
+
     let routes = member.view().routes;
     let peers = (0..routes.members.len()).filter(|index| *index != member.id.index);
 
@@ -59,11 +59,6 @@ pub(crate) fn listen_for_peers(
     }
 
     Ok(())
-}
-
-/// Writes the files that the member's server reads when it starts.
-pub(crate) fn prepare(member: &Member) -> io::Result<()> {
-    cluster_file::write(member, &mut String::new())
 }
 
 /// Supervises a member until `shutdown`, or until the member must restart. Returns the server's exit status if the
