@@ -1,5 +1,6 @@
 package dujiang;
 
+import com.fasterxml.jackson.annotation.JsonProperty;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
@@ -20,7 +21,7 @@ final class Health {
     private static final Duration FAILOVER_ALLOWANCE = Duration.ofSeconds(25);
     private static final Duration CAUGHT_UP = Duration.ofSeconds(4);
 
-    record Status(boolean ready, boolean synced, String reason, String position) {}
+    record Status(boolean ready, boolean synced, @JsonProperty("has_data") boolean hasData, String reason, String position) {}
 
     /** The time of the latest occurrence of an event, on the monotonic clock. */
     private static final class Event {
@@ -98,7 +99,7 @@ final class Health {
         String unready = whyNotReady();
         String reason = unready.isEmpty() ? whyNotSynced() : unready;
 
-        return new Status(unready.isEmpty(), reason.isEmpty(), reason, position());
+        return new Status(unready.isEmpty(), reason.isEmpty(), Files.exists(Volume.COMPLETE), reason, position());
     }
 
     private String whyNotReady() {

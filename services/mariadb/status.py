@@ -139,7 +139,7 @@ def probe(connection, position, memory):
         reason = f"Applications are locked out until the {loading[0][0]} completes; if it was interrupted, run it again."
     elif galera["wsrep_local_state_comment"] != "Synced":
         reason = f"The member is in the Galera state {galera['wsrep_local_state_comment']}."
-    return {"ready": True, "synced": not reason, "writer": writer, "reason": reason}
+    return {"ready": True, "synced": not reason, "writer": writer, "locked": bool(loading), "reason": reason}
 
 
 def main():
@@ -157,7 +157,10 @@ def main():
                 status = probe(connection, phase["position"], memory)
             member.write_json(MEMORY_FILE, memory | {"writer": status.get("writer", False)})
 
-    print(json.dumps({"ready": False, **status, "position": member.format_position(phase["position"])}))
+    # A stopped member knows the term of its data only if the data is complete.
+    position = phase["position"]
+    has_data = phase["serving"] or "term" in position
+    print(json.dumps({"ready": False, **status, "has_data": has_data, "position": member.format_position(position)}))
 
 
 if __name__ == "__main__":

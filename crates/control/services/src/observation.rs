@@ -30,7 +30,11 @@ impl ObservedMember {
         self.report().is_some_and(|report| report.health.synced)
     }
 
-    /// The member's position in its engine's log; empty if the member has no data, or does not answer.
+    pub(crate) fn has_data(&self) -> bool {
+        self.report().is_some_and(|report| report.health.has_data)
+    }
+
+    /// The member's position in its engine's log; empty if the member does not answer.
     pub(crate) fn position(&self) -> &str {
         self.report().map_or("", |report| &report.health.position)
     }

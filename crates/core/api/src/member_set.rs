@@ -251,6 +251,8 @@ pub struct MemberHealth {
     pub writer: bool,
     /// Whether applications must stay out although the member can commit, as after an interrupted restore.
     pub locked: bool,
+    /// Whether the member's volume has data from which the member could continue alone.
+    pub has_data: bool,
     /// Why the member is not ready or not synced.
     pub reason: String,
     /// The member's position in the engine's log.

@@ -123,7 +123,7 @@ fn check_survivor(selection: &Selection) -> ApiResult<()> {
     }
 
     let survivor = selection.member();
-    if survivor.position().is_empty() {
+    if !survivor.has_data() {
         return Err(rejected(format!(
             "{} reports no data, so it cannot be the survivor: {}",
             survivor.name,
@@ -132,7 +132,7 @@ fn check_survivor(selection: &Selection) -> ApiResult<()> {
     }
     match selection
         .others()
-        .find(|(_, other)| !other.position().is_empty())
+        .find(|(_, other)| other.has_data())
     {
         Some((_, other)) => Err(rejected(format!(
             "{} also has data, which a recovery would discard; wait for the two members, or stop its host",

@@ -73,6 +73,7 @@ fn parse(output: &str) -> io::Result<MemberHealth> {
     Ok(MemberHealth {
         ready: health.ready,
         locked: health.locked,
+        has_data: health.has_data,
         synced: health.ready && !health.locked && (health.synced || !has_synced),
         writer: health.ready && health.writer,
         reason: printable(&health.reason, MESSAGE_CHARS_MAX),
