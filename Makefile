@@ -21,11 +21,14 @@ RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
-# A file of pools extends the default platform, and needs Incus. So does a file with an object store, which needs SeaweedFS.
-up: build ## build and run examples/two-regions.yaml until Ctrl-C; DEMO=0 omits the demonstration, MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets
+# A file of pools extends the default platform, and needs Incus. So does a file with an object store, which needs SeaweedFS, or with services.
+up: build ## build and run examples/two-regions.yaml until Ctrl-C; DEMO=0 omits the demonstration, MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets, examples/services.yaml MariaDB and Kafka
 ifneq ($(shell grep -ls '^kind: ObjectStore' $(ADD_ON)),)
 	@scripts/install-deps storage
-	@TARGET=$(TARGET) scripts/storage up $(MANIFEST) $(ARGS)
+	@TARGET=$(TARGET) scripts/add-on up $(MANIFEST) $(ARGS)
+else ifneq ($(shell grep -ls '^kind: Service$$' $(ADD_ON)),)
+	@scripts/install-deps services
+	@TARGET=$(TARGET) scripts/add-on up $(MANIFEST) $(ARGS)
 else ifeq ($(shell grep -ls '^kind: Pool' $(ADD_ON)),)
 	@$(TARGET)/debug/dujiang up -f $(MANIFEST) $(if $(filter examples/two-regions.yaml,$(MANIFEST)),$(EXAMPLES)) $(ARGS)
 else

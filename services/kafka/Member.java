@@ -151,7 +151,7 @@ public final class Member {
 
     private static String answer(String request) throws Exception {
         return switch (request) {
-            case "status" -> Cluster.JSON.writeValueAsString(health == null ? new Health.Status(false, false, startupReason, "") : health.status());
+            case "status" -> Cluster.JSON.writeValueAsString(health == null ? new Health.Status(false, false, false, startupReason, "") : health.status());
             case "metrics" -> health == null ? "" : health.metrics();
             case "configure" -> configure();
             default -> throw new IllegalArgumentException("Unknown request " + request + "; use status, metrics or configure");

@@ -142,13 +142,15 @@ def frozen(pid):
 
 
 @contextlib.contextmanager
-def powered_off(dc):
+def powered_off(*data_centers):
     """The supervisor kills the processes of a data center while its marker exists. Pods are not among them."""
-    marker = DATA / "run/power-off" / dc
-    marker.touch()
+    markers = [DATA / "run/power-off" / dc for dc in data_centers]
+    for marker in markers:
+        marker.touch()
     try:
         yield
     finally:
-        marker.unlink()
+        for marker in markers:
+            marker.unlink()
         wait_control()
         wait_replicated()

@@ -16,6 +16,8 @@ use super::HostView;
 use crate::state_dir::StateDir;
 use crate::volume::{MountSettings, MountStatus};
 
+const ENV_MEMBER_REVISION: &str = "DUJIANG_MEMBER_REVISION";
+
 pub(super) fn state_dir(view: &HostView<'_>, workload: &Workload) -> StateDir {
     StateDir::of(&view.options.data, &workload.application.metadata.uid)
 }
@@ -121,8 +123,9 @@ pub(super) struct Attachment {
     flags: Vec<String>,
     /// The ID of the process whose mount namespace the sidecar enters.
     mount_pid: Option<u32>,
-    /// Whether the sidecar mounts a member's volume, for which it needs a mount namespace of its own.
-    is_member: bool,
+    /// The revision, if the sidecar runs a member. Such a sidecar mounts the member's volume in a mount namespace of its
+    /// own.
+    member_revision: Option<u64>,
 }
 
 impl Attachment {
@@ -171,7 +174,7 @@ impl Attachment {
                 .index_on(&view.options.host)
                 .ok_or((Dependency::Volume, None))?;
 
-            attachment.is_member = true;
+            attachment.member_revision = Some(workload.set.revision);
             attachment.add_flag("member-dir", &view.options.member_volumes_dir(&routes.uid));
             attachment
                 .flags
@@ -196,13 +199,19 @@ impl Attachment {
     /// sidecar, whose mount has died with the old process.
     pub(super) fn apply(&self, mut sidecar: Spec) -> Spec {
         sidecar.args.extend_from_slice(&self.flags);
+        // A member keeps its name and port, so only this variable makes a restart replace the process.
+        if let Some(revision) = self.member_revision {
+            sidecar
+                .env
+                .insert(ENV_MEMBER_REVISION.to_owned(), revision.to_string());
+        }
 
         let (wrapper, options) = match self.mount_pid {
             Some(pid) => (
                 "/usr/bin/nsenter",
                 vec![format!("--mount=/proc/{pid}/ns/mnt")],
             ),
-            None if self.is_member => (
+            None if self.member_revision.is_some() => (
                 "/usr/bin/unshare",
                 ["--mount", "--propagation=slave"].map(str::to_owned).into(),
             ),

@@ -190,6 +190,50 @@ async fn shared_volume_is_visible_everywhere_and_restored() {
     run(&mut python(&cluster, "shared_volume.py"));
 }
 
+/// Runs phases of `services.py` on a new service of an engine.
+async fn run_service_phases(engine: &str, phases: &[&str]) {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "services.py")
+        .args([engine, "deploy"])
+        .args(phases));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn mariadb_is_maintained_and_restored() {
+    run_service_phases("mariadb", &["redeploy", "move", "restore", "full"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn mariadb_survives_faults() {
+    run_service_phases("mariadb", &["freeze", "partition", "stall", "loss"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn mariadb_returns_after_outages() {
+    run_service_phases("mariadb", &["outage", "region"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn kafka_is_maintained() {
+    run_service_phases("kafka", &["redeploy", "move", "full"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn kafka_survives_faults() {
+    run_service_phases("kafka", &["freeze", "partition", "stall", "loss"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
+async fn kafka_returns_after_outages() {
+    run_service_phases("kafka", &["outage", "region"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and PyPI"]
 async fn synapse_never_runs_twice() {

@@ -1,0 +1,10 @@
+# Keeps orders in MariaDB, and announces them in Kafka. See docs/guides/services.md.
+name: orders
+owner: sales
+command: [/usr/bin/python3, -u, app.py]  # needs python3-pymysql and python3-confluent-kafka on the hosts
+probe: /health
+cpu_millis: 250
+memory_mib: 128
+hostnames: [orders.localhost]
+routes: [{ prefix: / }]
+uses: { orders-db: mariadb, events: kafka }

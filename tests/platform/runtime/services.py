@@ -1,0 +1,303 @@
+"""Takes MariaDB and Kafka from the service catalog through updates, faults, a restore and the loss of a region.
+
+examples/orders writes to the services with stock drivers, and every acknowledged write must be readable afterwards. The script needs root,
+a running platform, and the variables that suite.py describes. After `deploy`, any phase can run by itself.
+"""
+
+import argparse
+import contextlib
+import itertools
+import json
+import os
+import shutil
+import signal
+import sys
+import threading
+import time
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+
+import cluster
+from applications import WORKSPACE
+from clients import Client
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, run, unique, wait_for
+from deployments import ROOT, member, replace, report
+from existing import REQUEST_ERRORS
+from stateful import approver, frozen, processes_of
+
+RECOVERY_TIMEOUT = 300
+THINK_TIME = 0.2
+
+
+class Service:
+    """A service with three members, and the writes that it has acknowledged."""
+
+    def __init__(self):
+        self.client = Client("orders.localhost")
+        self.acknowledged = []
+        self.gateways = DATA_CENTERS
+
+    def create(self):
+        with cluster.in_scope(cluster.PLATFORM):
+            dujiang("service", "install", ROOT / "services" / self.engine)
+        member().run("service", "create", self.name, "--class", self.engine, "--data-centers", ",".join(DATA_CENTERS), *self.settings)
+
+    def deploy_client(self):
+        project = shutil.copytree(ROOT / "examples/orders", Path(WORKSPACE.name, unique("orders")))
+        replace(project / "dujiang.yaml", "orders-db: mariadb, events: kafka", f"{self.name}: {self.engine}")
+        (project / "version").write_text(unique("version"))
+        member().run("app", "deploy", project)
+
+    def status(self):
+        return cluster.get("service", self.name)["status"]
+
+    def conditions(self):
+        return {condition["type"]: condition["status"] for condition in self.status()["conditions"]}
+
+    def wait_for_condition(self, kind, status="True"):
+        wait_for(f"{kind}={status}", self.conditions, lambda conditions: conditions.get(kind) == status, RECOVERY_TIMEOUT)
+
+    def write(self, dc):
+        name = unique("order")
+        self.client.via(dc).request(self.path, name).json()
+        return name
+
+    def read(self):
+        return set(self.client.via(self.gateways[-1]).request(self.path).json())
+
+    def verify(self):
+        lost = set(self.acknowledged) - wait_for("all data", self.read, lambda _: True)
+        assert not lost, f"lost: {lost}"
+
+    def wait_for_writes(self):
+        target = len(self.acknowledged) + 10
+        wait_for(f"{self.name} to accept writes", lambda: len(self.acknowledged) >= target, timeout=RECOVERY_TIMEOUT)
+
+    def victim(self):
+        """The data center of the writer, or else of the first member."""
+        members = self.status()["members"]
+        return next((entry for entry in members if entry["state"] == "writer"), members[0])["dc"]
+
+    def servers(self, data_centers=DATA_CENTERS):
+        """The /proc directories of the engine's servers."""
+        wanted = {f"MEMBER_NAME={self.name}-{DATA_CENTERS.index(dc)}" for dc in data_centers}
+        return cluster.find_processes(
+            lambda directory, arguments: self.is_server(arguments) and wanted & set((directory / "environ").read_text().split("\0"))
+        )
+
+    @contextlib.contextmanager
+    def in_use(self):
+        """Writes from three clients. Afterwards waits until all members have caught up, and checks every acknowledged write."""
+        stopping = threading.Event()
+        times = []
+
+        def write(first):
+            for turn in itertools.takewhile(lambda _: not stopping.wait(THINK_TIME), itertools.count(first)):
+                with contextlib.suppress(*REQUEST_ERRORS):
+                    self.acknowledged.append(self.write(self.gateways[turn % len(self.gateways)]))
+                    times.append(time.monotonic())
+
+        threads = [threading.Thread(target=write, args=[first], daemon=True) for first in range(3)]
+        for thread in threads:
+            thread.start()
+        self.wait_for_writes()
+        yield
+        self.gateways = DATA_CENTERS
+        self.wait_for_writes()
+        self.wait_for_condition("Replicated")
+        self.wait_for_writes()
+
+        stopping.set()
+        for thread in threads:
+            thread.join()
+
+        self.verify()
+        gap = max(after - before for before, after in itertools.pairwise(sorted(times)))
+        report(f"{len(self.acknowledged)} acknowledged writes are intact; the longest gap was {gap:.0f} s")
+
+
+class MariaDB(Service):
+    engine, name, path, settings = "mariadb", "orders-db", "/rows", []
+
+    def is_server(self, arguments):
+        return arguments[0].endswith("mariadbd")
+
+
+class Kafka(Service):
+    engine, name, path = "kafka", "events", "/messages"
+    settings = ["--engine-version", "4.3.2", "--set", "topics=orders:3"]
+
+    def is_server(self, arguments):
+        return "dujiang.Member" in arguments
+
+
+def avoid(service, *data_centers):
+    service.gateways = [dc for dc in DATA_CENTERS if dc not in data_centers]
+
+
+def survive(service):
+    """Waits until the status shows the fault, and the other members accept writes nevertheless."""
+    service.wait_for_condition("Replicated", "False")
+    service.wait_for_writes()
+
+
+def redeploy(service):
+    """Replaces the application's instances, and then all members. Kafka is also upgraded."""
+    with service.in_use():
+        service.deploy_client()
+
+        before = set(service.servers())
+        if isinstance(service, Kafka):
+            member().run("service", "update", service.name, "--engine-version", "4.4.0")
+        else:
+            member().run("service", "restart", service.name)
+        assert before and not before & set(service.servers())
+
+
+def move(service):
+    """A member leaves its volume, as it does when its host is retired."""
+    with service.in_use():
+        member().run("service", "replace-member", service.name, "--dc", service.victim())
+
+
+def freeze(service):
+    with service.in_use(), frozen(service.servers([service.victim()])):
+        survive(service)
+        service.wait_for_condition("Replicated")
+
+
+def partition(service):
+    """Drops all packets between one member and its peers, within the member's own network. Applications still reach the member."""
+    dc = service.victim()
+    subnet = cluster.get("application", service.name)["status"]["members"]["routes"]["subnet"]
+    peers = ", ".join(f"127.64.{subnet}.{index + 1}" for index, other in enumerate(DATA_CENTERS) if other != dc)
+    rules = f"table ip cut {{ chain output {{ type filter hook output priority 0; ip daddr {{ {peers} }} drop; ip saddr {{ {peers} }} drop; }}; }}"
+
+    with service.in_use():
+        [server] = service.servers([dc])
+        with open(server / "ns/net") as namespace:
+            nft = ["nsenter", f"--net=/proc/{os.getpid()}/fd/{namespace.fileno()}", "nft"]
+            run(*nft, rules)
+            survive(service)
+            run(*nft, "delete table ip cut")
+
+
+def stall(service):
+    """A whole host stops, and continues after the other members have accepted writes."""
+    dc = service.victim()
+    with service.in_use():
+        avoid(service, dc)
+        with frozen(processes_of(dc) + service.servers([dc])):
+            survive(service)
+        cluster.wait_control()
+
+
+def loss(service):
+    dc = service.victim()
+    with service.in_use():
+        avoid(service, dc)
+        with cluster.powered_off(dc):
+            survive(service)
+
+
+def outage(service):
+    """All servers are killed at once."""
+    with service.in_use():
+        for server in service.servers():
+            os.kill(int(server.name), signal.SIGKILL)
+        service.wait_for_condition("Ready", "False")
+
+
+def region(service):
+    """The last member stays closed until a second person accepts the loss. The others return with empty volumes."""
+    recover = ["service", "recover", service.name, "--dc", FAR]
+    assert "can commit" in dujiang(*recover, status=EXIT_REJECTED)
+    with service.in_use():
+        pass
+
+    avoid(service, HOME, NEAR)
+    with cluster.powered_off(HOME, NEAR):
+        service.wait_for_condition("Ready", "False")
+        assert service.client.via(FAR).request(service.path, unique("refused")).status != 200
+
+        operation = json.loads(wait_for("the request", lambda: dujiang(*recover, "-o", "json")))["metadata"]["name"]
+        assert "The loss:" in dujiang("describe", "operation", operation)
+        assert service.conditions()["Ready"] == "False"
+
+        wait_for("the approval", lambda: dujiang("approve", operation, "--yes", "--identity", approver()))
+        dujiang("operation", "watch", operation)
+        service.acknowledged.append(wait_for("a write", lambda: service.write(FAR)))
+
+    with service.in_use():
+        pass
+
+
+def restore(service):
+    """A damaged backup changes nothing. An intact backup has the earlier rows, and not the later row. A second restore undoes the first."""
+    service.acknowledged.append(service.write(HOME))
+    member().run("service", "backup", service.name)
+    backup = service.status()["backups"][-1]["id"]
+    later = service.write(HOME)
+
+    uid = cluster.get("application", service.name)["metadata"]["uid"]
+    packs = {path: path.read_bytes() for path in DATA.glob(f"*/_volumes/{uid}/*/data/*/*")}
+    for path, content in packs.items():
+        path.write_bytes(bytes(len(content)))
+    assert "restic dump failed" in member().run("service", "restore", service.name, "--backup", backup, status=EXIT_FAILED)
+    assert later in service.read()
+
+    for path, content in packs.items():
+        path.write_bytes(content)
+    member().run("service", "restore", service.name, "--backup", backup)
+    service.verify()
+    assert later not in service.read()
+
+    member().run("service", "restore", service.name, "--backup", service.status()["backups"][-1]["id"])
+    service.acknowledged.append(later)
+    with service.in_use():
+        pass
+
+
+def full(service):
+    """All volumes fill up. The status says so, and larger volumes cure the fault."""
+    with service.in_use():
+        for server in service.servers():
+            volume = server / "root/volume"
+            space = os.statvfs(volume)
+            run("fallocate", "--length", space.f_bavail * space.f_frsize - (8 << 20), volume / "ballast")
+
+        wait_for("the reason", lambda: service.status()["conditions"][0], lambda ready: ready["status"] == "False" and "volume" in ready["reason"])
+        size = cluster.get("service", service.name)["spec"]["volume_mib"]
+        member().run("service", "update", service.name, "--volume-mib", str(size + 512))
+
+
+SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, region, restore, full]}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("engine", choices=SERVICES)
+    parser.add_argument("phases", nargs="+", choices=["deploy", *PHASES])
+    arguments = parser.parse_args()
+
+    service = SERVICES[arguments.engine]()
+    try:
+        if "deploy" in arguments.phases:
+            service.create()
+            service.deploy_client()
+
+        for phase in filter(PHASES.__contains__, arguments.phases):
+            report(f"== {phase}")
+            PHASES[phase](service)
+    except Exception:
+        print(dujiang("service", "status", service.name), dujiang("app", "logs", service.name, "-n", "100"), sep="\n")
+        raise
+
+    report("passed")
+
+
+if __name__ == "__main__":
+    with WORKSPACE:
+        main()
