@@ -15,5 +15,6 @@ mod databases;
 mod delivery;
 mod failover;
 mod hosts;
+mod services;
 mod waves;
 mod workflows;

@@ -376,6 +376,7 @@ async fn populate(server: &TestServer) {
                 "incus": {"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "a"}})
             }
             ("registries", _) => json!({"prefix": "a"}),
+            ("serviceclasses", _) => crate::services::class("serve")["spec"].take(),
             ("templates", _) => json!({"machines": {}}),
             // Deletions create these.
             ("operations" | "tombstones", _) => continue,

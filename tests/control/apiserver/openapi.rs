@@ -58,7 +58,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 134);
+    assert_eq!(operations, 135);
 }
 
 #[tokio::test]

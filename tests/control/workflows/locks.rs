@@ -18,6 +18,8 @@ const CHANGES: &str = "finalize-import finalize-upgrade import-database import-d
 const UPGRADES: &str = "upgrade-platform roll-back-platform finalize-platform";
 const WAVES: &str = "migrate-wave fall-back recover-wave";
 const POOLS: &str = "drain-member undrain-member fence-member";
+const SERVICE_DATA: &str = "backup-service restore-service import-service";
+const MEMBERS: &str = "replace-member recover-members";
 
 /// Each row has a list of requested workflows, the running workflows that block these requests, and the unapproved
 /// workflows that block them. All operations are on the same unit, application, host or pool. If a request appears in
@@ -62,6 +64,8 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
     ("drain-member undrain-member", POOLS, POOLS),
     ("restart", "restart", "restart"),
     ("backup-volume", "backup-volume", ""),
+    (SERVICE_DATA, SERVICE_DATA, ""),
+    (MEMBERS, MEMBERS, ""),
     ("rollout", "rollout", "rollout"),
     (
         "emergency-rollout",
@@ -89,6 +93,10 @@ fn params(kind: &str) -> Value {
         "upgrade-database" => json!({"database": UNIT, "version": "18.6"}),
         "restore" | "delete-copy" => json!({"database": UNIT, "copy": "old"}),
         "restore-application" | "restart" | "backup-volume" => json!({"application": "shop"}),
+        "backup-service" => json!({"service": "shop"}),
+        "restore-service" => json!({"service": "shop", "backup": "a"}),
+        "import-service" => json!({"service": "shop", "sha256": ""}),
+        "replace-member" | "recover-members" => json!({"application": "shop", "dc": "a"}),
         "move" | "force-promote" => json!({"unit": UNIT, "to": "b"}),
         "failover" => json!({"unit": UNIT, "from": "a"}),
         "restart-primary" => json!({"unit": UNIT, "dc": "a"}),

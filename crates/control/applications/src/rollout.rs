@@ -358,10 +358,19 @@ impl Rollout<'_> {
         &self,
         states: &mut BTreeMap<DcId, DataCenterInstances>,
     ) -> Option<(ConditionStatus, String)> {
+        let status = &self.application.status;
+        let volume = |dc: &DcId| {
+            let mut members = status.members.as_ref()?.routes.members.iter();
+            Some(members.find(|member| member.dc == *dc)?.volume)
+        };
         let report = |dc: &DcId| {
             let set = states.get(dc)?.serving;
             let report = self.all_hosts.get(dc)?.first()?.instances.get(&set.first)?;
-            (report.revision == set.revision).then_some(report)
+
+            // A process that still runs on a replaced volume is about to stop, however healthy that process is.
+            let member = report.member.as_ref();
+            let is_replaced = member.is_some_and(|member| Some(member.volume) != volume(dc));
+            (report.revision == set.revision && !is_replaced).then_some(report)
         };
         let health = |dc: &DcId| Some(&report(dc)?.member.as_ref()?.health);
         let can_commit = |dc: &DcId| health(dc).is_some_and(|health| health.serves(false));
@@ -371,7 +380,6 @@ impl Rollout<'_> {
                 .find(|dc| *dc != own && !report(dc).is_some_and(|report| report.ready))
         };
 
-        let status = &self.application.status;
         let is_new = !status
             .members
             .as_ref()
@@ -539,6 +547,7 @@ impl Rollout<'_> {
 mod tests {
     use dujiang_api::Kind as _;
     use dujiang_api::canary::CanaryTraffic;
+    use dujiang_api::member_set::{MemberHealth, MemberReport};
     use dujiang_api::platform::ApplicationSpec;
     use dujiang_api::report::Dependency;
     use dujiang_api::rollout::RolloutSpec;
@@ -887,5 +896,231 @@ mod tests {
 
         platform.down = None;
         assert_eq!(platform.run().0, ["v2", "v2"]);
+    }
+
+    /// The process of one member.
+    struct Member {
+        revision: u64,
+        ready_at: Timestamp,
+    }
+
+    /// Three members with one host each. The member in `a` is the writer, and a restart takes ten seconds.
+    struct MemberCluster {
+        application: Application,
+        members: BTreeMap<DcId, Member>,
+        /// The data center whose host does not report.
+        lost: Option<&'static str>,
+        /// The size of the data. A member with a smaller volume cannot commit.
+        data_mib: u32,
+        now: Timestamp,
+    }
+
+    impl MemberCluster {
+        fn new() -> Self {
+            let members =
+                json!({"volume_mib": 64, "ports": {}, "scripts": {}, "single_writer": true});
+            let spec = json!({"command": "v1", "data_centers": ["a", "b", "c"], "instances": 1, "routes": [],
+                "members": members});
+            let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+            let now = Timestamp::UNIX_EPOCH;
+
+            let placements = ["a", "b", "c"].map(|dc| json!({"dc": dc, "host": dc, "volume": 0}));
+            let set = json!({"routes": {"members": placements}, "is_initialized": true});
+            let mut status = spec.initial_status(now);
+            status.members = serde_json::from_value(set).unwrap();
+
+            let running = |dc: &DcId| {
+                (
+                    dc.clone(),
+                    Member {
+                        revision: 1,
+                        ready_at: now,
+                    },
+                )
+            };
+            Self {
+                members: spec.data_centers.iter().map(running).collect(),
+                application: Application::new("orders", spec, status),
+                lost: None,
+                data_mib: 0,
+                now,
+            }
+        }
+
+        fn deploy(&mut self, command: &str) {
+            command.clone_into(&mut self.application.spec.command);
+            self.application.metadata.generation += 1;
+        }
+
+        fn is_lost(&self, dc: &DcId) -> bool {
+            Some(dc.as_str()) == self.lost
+        }
+
+        /// What a member runs; `None` if the member's revision has been withdrawn.
+        fn template(&self, dc: &DcId) -> Option<&InstanceTemplate> {
+            self.application.status.template(self.members[dc].revision)
+        }
+
+        fn is_up(&self, dc: &DcId) -> bool {
+            let works = self.template(dc).is_some_and(|template| {
+                template.command != "crash"
+                    && template.members.as_ref().unwrap().volume_mib > self.data_mib
+            });
+            works && !self.is_lost(dc) && self.members[dc].ready_at <= self.now
+        }
+
+        fn has_majority(&self) -> bool {
+            self.members.keys().filter(|dc| self.is_up(dc)).count() >= 2
+        }
+
+        fn host(&self, dc: &DcId) -> HostState {
+            let is_ready = self.is_up(dc) && self.has_majority();
+            let crashes = self
+                .template(dc)
+                .is_some_and(|template| template.command == "crash");
+            let member = MemberReport {
+                health: MemberHealth {
+                    ready: is_ready,
+                    synced: is_ready,
+                    writer: is_ready && dc.as_str() == "a",
+                    ..MemberHealth::default()
+                },
+                ..MemberReport::default()
+            };
+
+            let address = "127.0.0.1:1".parse().unwrap();
+            let report = InstanceReport {
+                ready: is_ready,
+                waiting: false,
+                failure: crashes.then(|| "exited".to_owned()),
+                member: (!crashes).then(|| Box::new(member)),
+                ..InstanceReport::waiting_for(
+                    Dependency::Volume,
+                    address,
+                    self.members[dc].revision,
+                )
+            };
+            HostState {
+                name: dc.into(),
+                instances: [(0, report)].into(),
+                has_current_routes: true,
+            }
+        }
+
+        /// Restarts each reachable member whose revision has changed, and returns the data centers of these members.
+        fn restart_outdated(&mut self) -> Vec<String> {
+            let mut restarted = Vec::new();
+            for (dc, member) in &mut self.members {
+                let revision = self.application.status.instances_in(dc).serving.revision;
+                if member.revision != revision && Some(dc.as_str()) != self.lost {
+                    member.revision = revision;
+                    member.ready_at = self.now + SignedDuration::from_secs(10);
+                    restarted.push(dc.to_string());
+                }
+            }
+            restarted
+        }
+
+        /// Runs for five minutes, and returns the data centers of the restarted members in order. Panics if a restart
+        /// costs the members their majority.
+        fn run(&mut self) -> Vec<String> {
+            let mut restarted = Vec::new();
+            for second in 0..300 {
+                let had_majority = self.has_majority();
+                let reporting = self.members.keys().filter(|dc| !self.is_lost(dc));
+                let hosts = reporting
+                    .map(|dc| (dc.clone(), vec![self.host(dc)]))
+                    .collect();
+                self.now += SignedDuration::from_secs(1);
+                self.application.status = advance(&self.application, &hosts, self.now);
+
+                // The agents lag, so the rollout also sees the reports of members that it has already told to stop.
+                if second % 3 == 2 {
+                    restarted.extend(self.restart_outdated());
+                }
+                assert!(
+                    self.has_majority() || !had_majority,
+                    "two members are down: {restarted:?}"
+                );
+            }
+            restarted
+        }
+
+        fn reason(&self) -> &str {
+            &self.application.status.conditions[0].reason
+        }
+    }
+
+    #[test]
+    fn members_restart_one_at_a_time_with_the_writer_last() {
+        let mut cluster = MemberCluster::new();
+        cluster.deploy("v2");
+
+        assert_eq!(cluster.run(), ["b", "c", "a"]);
+        assert!(is_complete(&cluster.application));
+    }
+
+    #[test]
+    fn members_are_not_restarted_while_one_is_lost() {
+        let mut cluster = MemberCluster::new();
+        cluster.lost = Some("c");
+        cluster.deploy("v2");
+        assert_eq!(cluster.run(), [""; 0]);
+        assert_eq!(
+            cluster.reason(),
+            "the update waits until the member in c has caught up"
+        );
+
+        cluster.lost = None;
+        assert_eq!(cluster.run(), ["c", "b", "a"]);
+        assert!(is_complete(&cluster.application));
+    }
+
+    #[test]
+    fn member_on_a_replaced_volume_does_not_count_as_caught_up() {
+        let mut cluster = MemberCluster::new();
+        cluster.application.status.replace_member(2);
+        cluster.deploy("v2");
+
+        assert_eq!(cluster.run(), ["c"]);
+    }
+
+    #[test]
+    fn members_with_full_volumes_get_larger_ones() {
+        let mut cluster = MemberCluster::new();
+        cluster.data_mib = 64;
+        cluster
+            .application
+            .spec
+            .members
+            .as_mut()
+            .unwrap()
+            .volume_mib = 128;
+        cluster.deploy("v1");
+
+        assert_eq!(cluster.run(), ["a", "b", "c"]);
+        assert!(is_complete(&cluster.application));
+    }
+
+    #[test]
+    fn crashing_revision_reaches_one_member_and_can_be_rolled_back() {
+        let mut cluster = MemberCluster::new();
+        cluster.deploy("crash");
+        assert_eq!(cluster.run(), ["b"]);
+        assert!(
+            cluster.reason().contains("fails in b"),
+            "{}",
+            cluster.reason()
+        );
+
+        // The rollback does not wait for a lost member, because the crashed member has nothing to lose.
+        cluster.lost = Some("c");
+        cluster.deploy("v1");
+        assert_eq!(cluster.run(), ["b"]);
+        assert!(cluster.has_majority());
+
+        cluster.lost = None;
+        assert_eq!(cluster.run(), [""; 0]);
+        assert!(is_complete(&cluster.application));
     }
 }

@@ -397,6 +397,7 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod tests {
+    use dujiang_api::member_set::MemberSetSpec;
     use dujiang_api::{Kind, Object};
     use jiff::Timestamp;
     use serde_json::{Value, json};
@@ -530,6 +531,30 @@ mod tests {
             candidates[1].liveness = second;
             assert_eq!(place(&mut web, &candidates), [expected]);
         }
+    }
+
+    #[test]
+    fn member_leaves_its_host_only_when_it_is_replaced() {
+        let hosts = ["first", "second"].map(|name| host(name, json!({})));
+        let mut candidates = hosts.each_ref().map(candidate);
+        let set = json!({"routes": {"members": [{"dc": "a", "host": "first", "volume": 0}]}});
+        let mut orders = application();
+        orders.spec.members = Some(MemberSetSpec::default());
+        orders.status.members = serde_json::from_value(set).unwrap();
+
+        candidates[0].liveness = Liveness::Lost;
+        candidates[0].phase = HostPhase::Draining;
+        assert_eq!(place(&mut orders, &candidates), ["first"]);
+
+        let without_host = plan(&orders, &candidates[1..], &HostLoad::default());
+        assert!(without_host.placement.is_empty());
+        assert!(matches!(
+            without_host.errors.values().next(),
+            Some(PlacementError::MemberHostRemoved(_))
+        ));
+
+        orders.status.replace_member(0);
+        assert_eq!(place(&mut orders, &candidates), ["second"]);
     }
 
     #[test]

@@ -28,8 +28,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         | "hosts" | "objectstores" | "packagemirrors" | "pools" | "registries" | "settings" => {
             return Readers::Staff;
         }
-        "advisorysets" | "flavors" | "images" | "pricelists" | "standards" | "templates"
-        | "zones" => {
+        "advisorysets" | "flavors" | "images" | "pricelists" | "serviceclasses" | "standards"
+        | "templates" | "zones" => {
             return Readers::Everyone;
         }
         "environments" | "operations" | "projects" | "tenants" => return Readers::OwnerOfExisting,
@@ -58,6 +58,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "rollouts" => json!({"operation": operation["name"], "operation_uid": operation["uid"],
             "template": {}, "traffic": {"window": 0, "percent": 0, "units": [], "cohorts": []}}),
         "diskbackups" | "floatingaddresses" | "snapshots" => json!({"machine": NAME}),
+        "services" => json!({"class": "a"}),
         "subscriptions" => json!({"api": NAME, "application": NAME, "requests_per_second": 1}),
         "tenantstandards" => standard.clone(),
         "tlscertificates" => json!({"certificate": "a", "private_key": "a"}),
@@ -77,8 +78,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
 /// victim's resource.
 pub(super) fn parameter(name: &str) -> Value {
     match name {
-        "application" | "database" | "into" | "object" | "only" | "pipeline" | "snapshot"
-        | "source" | "unit" | "wave" => json!(NAME),
+        "application" | "database" | "into" | "object" | "only" | "pipeline" | "service"
+        | "snapshot" | "source" | "unit" | "wave" => json!(NAME),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
@@ -86,13 +87,14 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "fenced" | "hosts" | "without" => json!(["a"]),
-        "check" | "keep_schema" | "replace" | "without_replaced" | "without_source" => json!(false),
+        "check" | "discard_current" | "keep_bucket" | "keep_schema" | "keep_volume" | "replace"
+        | "skip_bucket" | "skip_volume" | "without_replaced" | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),
         "sha256" => json!("0".repeat(64)),
         "kind" => json!("units"),
-        "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
-        | "to" | "uid" | "version" => json!("a"),
+        "backup" | "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason"
+        | "stage" | "to" | "uid" | "version" => json!("a"),
         "generation" | "overlap_s" | "pid" | "timeout_s" | "wave_size" => json!(1),
         "time" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
@@ -216,6 +218,7 @@ pub(super) const DENIED: &[&str] = &[
     "GET /v1/releases/{name}/content",
     "GET /v1/routing",
     "GET /v1/routing/watch",
+    "PUT /v1/services/{name}/dumps/{id}/content",
     "GET /v1/store/archive",
     "GET /v1/store/backup",
     "POST /v1/store/backup",

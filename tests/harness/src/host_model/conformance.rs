@@ -7,6 +7,7 @@ use std::time::Duration;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::Application;
 use dujiang_api::readiness::{PreflightRequest, PreflightStatus};
+use dujiang_api::service::{BackupService, ReplaceMember, RestoreService, Service};
 use dujiang_api::unit::Unit;
 use dujiang_client::Client;
 use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
@@ -14,7 +15,7 @@ use dujiang_database::operation::{BackupDatabase, CancelSession, DeleteCopy, Res
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::SchemaDrift;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
-use dujiang_types::UnitId;
+use dujiang_types::{AppId, UnitId};
 use serde_json::{Value, from_value};
 use tokio::time::{Instant, sleep};
 
@@ -100,6 +101,49 @@ impl Suite<'_> {
         }))
         .await;
         assert_eq!(self.view().await.find_copy(COPY), None);
+    }
+
+    /// Checks the reports of a service's members, a backup, a restore and the replacement of a member. The service needs
+    /// three members, a class with backups, and a backup repository.
+    pub async fn check_service(&self, service: &AppId) {
+        let path = format!("/v1/services/{service}");
+        let is_healthy = |conditions: &Value| {
+            let all = conditions.as_array().unwrap();
+            !all.is_empty() && all.iter().all(|condition| condition["status"] == "True")
+        };
+        self.wait_for(&path, "/status/conditions", &is_healthy)
+            .await;
+
+        self.succeed(OperationSpec::new(&BackupService {
+            service: service.clone(),
+        }))
+        .await;
+        let mut stored: Service = self.operator.get(&path).await.unwrap();
+        let backup = stored.status.backups.pop().unwrap();
+
+        self.succeed(OperationSpec::new(&RestoreService {
+            service: service.clone(),
+            backup: backup.id.clone(),
+            discard_current: false,
+        }))
+        .await;
+        let mut stored: Service = self.operator.get(&path).await.unwrap();
+        let saved = stored.status.backups.pop().unwrap();
+        assert!(
+            saved.id != backup.id && saved.replaced_at.is_some(),
+            "{saved:?}"
+        );
+        self.wait_for(&path, "/status/conditions", &is_healthy)
+            .await;
+
+        // The operation succeeds only once a member reports the number of the new volume.
+        self.succeed(OperationSpec::new(&ReplaceMember {
+            application: service.clone(),
+            dc: stored.spec.data_centers.pop_last().unwrap(),
+        }))
+        .await;
+        self.wait_for(&path, "/status/conditions", &is_healthy)
+            .await;
     }
 
     async fn reports_replicas_and_instances(&self, unit: &Unit) {

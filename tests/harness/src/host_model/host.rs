@@ -35,6 +35,7 @@ use tokio::time::timeout;
 
 use super::cache::cache_reports;
 use super::database::Replica;
+use super::member::{member_report, missing_dependency, run_member_task};
 use super::replica::replica_report;
 use super::storage::storage_report;
 use super::world::{World, WorldState};
@@ -296,7 +297,7 @@ impl HostState {
             session: self.session.clone(),
             sequence: memory.sequence,
             units,
-            instances: self.instances(&assignment)?,
+            instances: self.instances(&assignment, &world)?,
             renew,
             caches: cache_reports(&assignment, &self.options.name, &world),
             singletons: self.lease_requests(&assignment),
@@ -335,7 +336,11 @@ impl HostState {
         requests.collect()
     }
 
-    fn instances(&self, assignment: &Assignment) -> Option<BTreeMap<String, InstanceReport>> {
+    fn instances(
+        &self,
+        assignment: &Assignment,
+        world: &WorldState,
+    ) -> Option<BTreeMap<String, InstanceReport>> {
         let name = &self.options.name;
         let host = assignment.hosts.get(name)?;
 
@@ -360,12 +365,28 @@ impl HostState {
                     if application.is_held(set) {
                         continue;
                     }
+
+                    let address = host.spec.socket(port);
+                    if let Some(dependency) = missing_dependency(assignment, id, set) {
+                        let report = InstanceReport::waiting_for(dependency, address, set.revision);
+                        reports.insert(format!("{id}-{number}"), report);
+                        continue;
+                    }
+
+                    let member = if crashes {
+                        None
+                    } else {
+                        member_report(assignment, id, name, world)
+                    };
+                    let health = member.as_ref().map(|member| &member.health);
                     let report = InstanceReport {
-                        address: host.spec.socket(port),
-                        ready: !crashes,
+                        address,
+                        ready: !crashes && health.is_none_or(|health| health.synced),
                         pid: None,
                         starts: 1,
-                        note: String::new(),
+                        note: health
+                            .map(|health| health.reason.clone())
+                            .unwrap_or_default(),
                         revision: set.revision,
                         waiting: false,
                         failure: crashes.then(|| "exited with status 1".to_owned()),
@@ -373,7 +394,7 @@ impl HostState {
                         isolation: None,
                         database_clients: None,
                         written_files: Vec::new(),
-                        member: None,
+                        member: member.map(Box::new),
                     };
                     reports.insert(format!("{id}-{number}"), report);
                 }
@@ -414,6 +435,7 @@ impl HostState {
                 replica.ok_or("the replica is not open")?.execute(command)
             }
             Work::Volume(task) => super::storage::run_volume_task(task, &world.state()),
+            Work::Member(request) => run_member_task(request, task.id(), &world.state()),
             Work::Dump(_) => Ok(json!(DumpReport::default())),
             Work::Preflight(_) => Ok(json!(Findings {
                 certificates: Vec::new(),
@@ -440,7 +462,7 @@ impl HostState {
                     .insert(name.clone(), version.clone());
                 Ok(Value::Null)
             }
-            Work::Fault(_) | Work::RepairMember | Work::Member(_) => Ok(Value::Null),
+            Work::Fault(_) | Work::RepairMember => Ok(Value::Null),
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;
                 Ok(json!(world.state().commit))

@@ -10,6 +10,7 @@ mod content;
 mod database;
 mod host;
 mod injected_bug;
+mod member;
 mod next_build;
 mod replica;
 mod restore;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::member_set::MemberHealth;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
 use dujiang_assignment::Work;
@@ -20,7 +21,7 @@ use dujiang_database::series::{BackupSet, WalGap};
 use dujiang_service::lock;
 use dujiang_types::shadow::principal_id;
 use dujiang_types::version::{Build, BuildInfo};
-use dujiang_types::{AppId, HostId, SlotRange, UnitId};
+use dujiang_types::{AppId, DcId, HostId, SlotRange, UnitId};
 use jiff::Timestamp;
 
 use super::content::{Content, contains};
@@ -88,8 +89,12 @@ pub struct WorldState {
     pub executed: Vec<(HostId, Work)>,
     /// Whether the hosts lack the space for another copy of a database.
     pub is_disk_full: bool,
-    /// The IDs of the backups of buckets and volumes that restic fails to read.
+    /// The IDs of the backups of buckets, volumes and services that restic fails to read.
     pub damaged_file_backups: BTreeSet<String>,
+    /// The health that the members in a data center report, instead of the health that follows from the running hosts.
+    pub member_health: BTreeMap<DcId, MemberHealth>,
+    /// The message with which the `configure` script of every member fails, if any.
+    pub configuration_error: Option<String>,
     /// Whether the repository accepts no backup and no WAL.
     pub is_repository_full: bool,
     /// The version of ICU that each release of PostgreSQL is built with. While this map is empty, no database uses ICU.

@@ -1,0 +1,211 @@
+//! Changes and the deletion of a service, and what no client can change.
+
+use std::time::Duration;
+
+use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::member_set::{CLUSTER_SECRET, volumes_dir};
+use dujiang_api::service::ServiceSpec;
+use dujiang_harness::server::problem;
+use dujiang_harness::tenants::id;
+use dujiang_pki::SigningRequest;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::platform::{CLASS, DEV, PROD, Platform, caller, class, path};
+use crate::apiserver::deletion::{delete, set_retention};
+use crate::delivery::releases::{package_of, upload};
+
+const MANAGED: &str = "belongs to the service of the same name";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn client_cannot_change_the_parts_of_a_service() {
+    let platform = Box::pin(Platform::with_service(DEV)).await;
+    let server = &platform.server;
+    let application = platform.path("applications");
+
+    let mut changed = json!({"spec": server.get(&application).await["spec"]});
+    changed["spec"]["command"] = json!("sh");
+    let mut detached = changed.clone();
+    detached["spec"]["service_generation"] = Value::Null;
+    for (path, document) in [
+        (&application, &changed),
+        (&application, &detached),
+        (&path("applications", DEV, "forged"), &changed),
+        (
+            &platform.path("configs"),
+            &json!({"spec": {"values": {"other": "a"}}}),
+        ),
+    ] {
+        let refusal = problem(server.try_put(path, document).await).await;
+        let is_explained =
+            refusal.detail.contains(MANAGED) || refusal.detail.contains("forged does not exist");
+        assert!(is_explained, "{path}: {refusal}");
+    }
+
+    for (plural, expected) in [
+        ("applications", MANAGED),
+        ("configs", MANAGED),
+        ("secrets", "holds the credentials of a service"),
+    ] {
+        let (status, body) =
+            delete(server, &format!("{}&cascade=true", platform.path(plural))).await;
+        assert!(status == 409 && body.contains(expected), "{plural}: {body}");
+    }
+
+    let secret = platform.path("secrets");
+    let before = server.get(&secret).await["spec"].take();
+    for secrets in [
+        json!({}),
+        json!({CLUSTER_SECRET: "known", "dujiang.password.a": "known"}),
+    ] {
+        let after = server
+            .put(&secret, &json!({"spec": {"secrets": secrets}}))
+            .await;
+        assert_eq!(after["spec"], before);
+    }
+}
+
+/// Such code could read the secret of the members.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn client_cannot_run_its_code_as_a_service() {
+    const REFUSAL: &str = "runs only the code of its class";
+
+    let platform = Box::pin(Platform::with_service(DEV)).await;
+    let server = &platform.server;
+    let exec = json!({"application": "orders", "command": ["sh"]});
+    platform.assert_refused("exec", &exec, REFUSAL).await;
+
+    let bindings = path("applications", DEV, "orders/bindings");
+    let body = json!({"request": SigningRequest::new().unwrap().pem()});
+    let response = server
+        .request(Method::POST, &bindings)
+        .json(&body)
+        .send()
+        .await;
+    let refusal = problem(response.unwrap()).await;
+    assert!(refusal.detail.contains(REFUSAL), "{refusal}");
+
+    let stage = json!({"name": "dev", "environment": "dev", "application": "orders"});
+    let pipeline =
+        json!({"spec": {"stages": [stage], "allow_uploads": true, "allow_unisolated": true}});
+    server.put(&platform.path("pipelines"), &pipeline).await;
+    let project = json!({"name": "orders", "command": ["sh"], "cpu_millis": 10, "memory_mib": 16});
+    let uploaded = upload(server, &id("emei/web/orders"), package_of(&project, &[])).await;
+    assert_eq!(uploaded.status(), 201, "{}", uploaded.text().await.unwrap());
+
+    let rollout = json!({"release": "orders-1", "stage": "dev"});
+    platform.assert_refused("rollout", &rollout, REFUSAL).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn members_follow_the_class_only_when_the_service_changes() {
+    let platform = Box::pin(Platform::with_service(PROD)).await;
+    let server = &platform.server;
+    let running = || platform.application("orders").status.revisions;
+    let first = running();
+
+    // A parameter is applied while the members run.
+    let spec = json!({"class": "example", "parameters": {"queues": "orders"}});
+    platform.put_service(spec.clone()).await;
+    platform.until_updated().await;
+    let config = server.get(&platform.path("configs")).await;
+    assert_eq!(config["spec"]["values"], spec["parameters"]);
+    assert_eq!(running(), first);
+
+    let before = platform.service();
+    server.put(CLASS, &class("serve-2")).await;
+    platform.put_service(spec.clone()).await;
+    server.advance(Duration::from_secs(2)).await;
+    platform.until_updated().await;
+    let after = platform.service();
+    assert_eq!(
+        (after.metadata.generation, after.spec),
+        (before.metadata.generation, before.spec)
+    );
+    assert_eq!(running(), first);
+
+    let mut larger = spec;
+    larger["memory_mib"] = json!(32);
+    platform.put_service(larger).await;
+    platform.until_updated().await;
+    let commands: Vec<_> = running()
+        .into_iter()
+        .map(|revision| revision.template.command)
+        .collect();
+    assert_eq!(commands, ["serve-2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_service_keeps_its_volumes_until_it_is_purged() {
+    let platform = Box::pin(Platform::with_service(DEV)).await;
+    let Platform { hosts, server, .. } = &platform;
+    let service = format!("{}&cascade=true", platform.path("services"));
+    set_retention(server, 1).await;
+
+    platform.put_caller().await;
+    let (status, body) = delete(server, &service).await;
+    assert!(
+        status == 409 && body.contains("in use by applications/web"),
+        "{body}"
+    );
+
+    server
+        .put(&path("applications", DEV, "web"), &caller(&json!({})))
+        .await;
+    platform
+        .until_reason(DEV, "web", "revision 2 runs in all data centers")
+        .await;
+    let routes = platform.members().routes;
+    let secrets = server.get(&platform.path("secrets")).await["spec"].take();
+    let tombstone = TombstoneSpec::name_for(&volumes_dir(&routes.uid));
+
+    assert_eq!(delete(server, &service).await.0, 200);
+    platform
+        .until("stopped", &|_| {
+            platform.application("orders").status.placement.is_empty()
+        })
+        .await;
+    let assignment = hosts.assignment("a2").await;
+    assert!(assignment.applications.is_empty() && assignment.secrets.is_empty());
+    assert!(assignment.platform.purged_units.is_empty());
+
+    // A new placement would now prefer the host `a`.
+    hosts
+        .run(server, "cordon-host", json!({"host": "a2"}))
+        .await;
+    hosts
+        .run(
+            server,
+            "undelete",
+            json!({"kind": "services", "object": platform.id()}),
+        )
+        .await;
+    platform.until_updated().await;
+    assert_eq!(platform.members().routes, routes);
+    assert!(platform.members().is_initialized);
+    assert_eq!(server.get(&platform.path("secrets")).await["spec"], secrets);
+
+    set_retention(server, 0).await;
+    assert_eq!(delete(server, &service).await.0, 200);
+    platform
+        .until("purged", &|cache| {
+            cache.list::<ServiceSpec>().next().is_none()
+        })
+        .await;
+    assert!(
+        hosts
+            .assignment("a2")
+            .await
+            .platform
+            .purged_units
+            .contains(&tombstone)
+    );
+
+    platform.put_service(json!({"class": "example"})).await;
+    platform.until_updated().await;
+    assert_ne!(platform.members().routes.uid, routes.uid);
+}
