@@ -12,7 +12,7 @@ from .comparison import Sample
 
 TICKS = os.sysconf("SC_CLK_TCK")
 # The kinds of process that a result lists. All others, such as agents, Prometheus and Patroni, count as "other".
-KINDS = ("client", "gateway", "sidecar", "bank", "primary", "standby", "haproxy", "pgbouncer")
+KINDS = ("client", "gateway", "sidecar", "bank", "primary", "standby", "haproxy", "pgbouncer", "mariadbd", "java")
 
 
 @dataclasses.dataclass

@@ -5,7 +5,7 @@ from functools import partial
 from ..comparison import at_least, at_most
 from ..harness import Benchmark, Size
 from ..systems.bank import BULK, SINGLE
-from . import cutovers, ledger, migration, restore, traffic
+from . import cutovers, ledger, restore, services, traffic
 
 BENCHMARKS = {
     "transfers": Benchmark(
@@ -35,9 +35,6 @@ BENCHMARKS = {
         Size(10_000, seconds=3),
         warms_up=False,
     ),
-    "move": Benchmark(
-        "Write gap in seconds of a planned move, against Patroni", cutovers.idle_move, at_most(0.167), Size(100_000)
-    ),
     "move-loaded": Benchmark(
         "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.333), Size(100_000)
     ),
@@ -53,11 +50,10 @@ BENCHMARKS = {
     "database-endpoint": Benchmark(
         "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(0.9), Size(100_000, seconds=5)
     ),
-    "migration": Benchmark(
-        "Seconds to load and reconcile a mainframe's accounts, against COPY",
-        migration.migration,
-        at_most(5),
-        Size(50_000),
-        warms_up=False,
+    "mariadb": Benchmark(
+        "Transactions per second of a MariaDB service, against plain Galera", services.mariadb_transactions, at_least(0.85), Size(100_000)
+    ),
+    "kafka": Benchmark(
+        "Acknowledged messages per second of a Kafka service, against plain Kafka", services.kafka_messages, at_least(0.85), Size(0, seconds=5)
     ),
 }

@@ -49,39 +49,29 @@ def failover(size):
 
 
 @contextlib.contextmanager
-def idle_move(size):
-    with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
-        yield _move_sides(bank, contextlib.nullcontext, patroni, contextlib.nullcontext)
-
-
-@contextlib.contextmanager
 def loaded_move(size):
     with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
         # The first run warms up. The higher peak gives the heavier load.
         our_rate = MOVE_LOAD * max(bank.sample_transfers(SINGLE, size.seconds).value for _ in range(2))
         peer_rate = MOVE_LOAD * max(patroni.tpcb_peak(size.seconds) for _ in range(2))
         print(f"load per second: Dujiang {our_rate:.0f}, Patroni {peer_rate:.0f}", flush=True)
-        yield _move_sides(bank, lambda: bank.background_load(our_rate), patroni, lambda: patroni.background_load(peer_rate))
+        account = bank.account(UNIT)
 
+        # A system carries its load only during its own samples.
+        def sample_ours():
+            bank.wait_healthy()
+            target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
+            move = ("move", UNIT, "--to", target)
+            with bank.background_load(our_rate):
+                bank.wait_until_accepted(*move)
+                return sample_write_gap(bank.writer(account), lambda: bank.run(*move), bank.data)
 
-def _move_sides(bank, our_load, patroni, peer_load):
-    """Each load is a function that returns a context. A system carries its load only during its own samples."""
-    account = bank.account(UNIT)
+        def sample_peer():
+            patroni.wait_healthy()
+            with patroni.background_load(peer_rate):
+                return sample_write_gap(patroni.writer, patroni.switchover, patroni.directory)
 
-    def sample_ours():
-        bank.wait_healthy()
-        target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
-        move = ("move", UNIT, "--to", target)
-        with our_load():
-            bank.wait_until_accepted(*move)
-            return sample_write_gap(bank.writer(account), lambda: bank.run(*move), bank.data)
-
-    def sample_peer():
-        patroni.wait_healthy()
-        with peer_load():
-            return sample_write_gap(patroni.writer, patroni.switchover, patroni.directory)
-
-    return Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+        yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
 
 
 @contextlib.contextmanager

@@ -92,7 +92,9 @@ def homes():
 
 
 def wait_replicated():
-    dujiang("wait", "units", "-A", "--for", "condition=FullyReplicated", "--timeout", f"{TIMEOUT}s")
+    # Without any unit, `dujiang wait` would wait for the first unit to appear.
+    if homes():
+        dujiang("wait", "units", "-A", "--for", "condition=FullyReplicated", "--timeout", f"{TIMEOUT}s")
 
 
 def move(unit, dc):
