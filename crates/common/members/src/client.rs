@@ -162,8 +162,8 @@ impl MemberClient {
     }
 
     /// Relays an application's connection to `port` of a member, for as long as that member accepts applications. If
-    /// no member does at first, the connection waits for a while, and is then closed.
-    pub async fn relay(&self, mut client: TcpStream, destination: Destination, port: u16) {
+    /// no member does at first, the connection waits for a while, and the method then returns.
+    pub async fn relay(&self, client: &mut TcpStream, destination: Destination, port: u16) {
         let hold = match destination {
             Destination::Any => HOLD_MAX,
             Destination::Member(_) => MEMBER_HOLD_MAX,
@@ -177,7 +177,7 @@ impl MemberClient {
         let closed = async {
             let _ = heartbeats.wait_for(|all| !is_open(all, index)).await;
         };
-        relay(&mut client, &mut tunnel, closed).await;
+        relay(client, &mut tunnel, closed).await;
     }
 
     /// Opens a tunnel to an open member, and returns the tunnel with the member's index. Tries forever.

@@ -61,6 +61,11 @@ impl AdmissionStep for ApplicationAdmission {
         if request.by_controller {
             return Ok(());
         }
+        if adds_published_port(request)? {
+            request.require(Requirement::UnlessAlone);
+        }
+
+        let old = request.old.as_ref();
         let Some(new) = request.new.as_mut() else {
             return Ok(());
         };
@@ -126,6 +131,22 @@ impl AdmissionStep for ApplicationAdmission {
         }
         Ok(())
     }
+}
+
+/// Whether the request publishes a port of an application. Like a published API, the port reaches beyond the
+/// application's zone.
+fn adds_published_port(request: &AdmissionRequest<'_>) -> ApiResult<bool> {
+    let is_application = |new: &&Document| new.kind == ApplicationSpec::KIND;
+    let Some(new) = request.new.as_ref().filter(is_application) else {
+        return Ok(false);
+    };
+
+    let new = typed::<ApplicationSpec>(new)?.spec;
+    let old = request
+        .old
+        .as_ref()
+        .and_then(|old| typed::<ApplicationSpec>(old).ok());
+    Ok(new.adds_published_port(old.as_ref().map(|old| &old.spec)))
 }
 
 /// Refuses an application with hostnames but no routes, because the gateway would answer every request with 404.

@@ -165,6 +165,8 @@ impl HostSpec {
     pub const PORTS_INSTANCES: Range<u16> = 12_000..15_000;
     /// Ports on which machines connect to the databases of applications.
     pub const PORTS_DATABASE_PROXIES: Range<u16> = 11_000..12_000;
+    /// Ports on which gateways publish the TCP ports of members.
+    pub const PORTS_PUBLISHED: Range<u16> = 10_500..11_000;
     /// The port on which a host's agent serves its promise and metrics endpoints.
     pub const PORT_AGENT: u16 = 7100;
     const PORT_MESH: u16 = 7200;
@@ -186,6 +188,7 @@ impl HostSpec {
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
             _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
             _ if Self::PORTS_DATABASE_PROXIES.contains(&port) => "database proxies",
+            _ if Self::PORTS_PUBLISHED.contains(&port) => "published ports of applications",
             _ => return Ok(()),
         };
         Err(PortError::Reserved { port, user })

@@ -61,6 +61,33 @@ pub struct MemberPort {
     /// Whether only the other members may connect, as for replication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub peers_only: bool,
+    /// The port, from 10500 to 10999, on which gateways accept plain TCP connections for this port. Gateways do not
+    /// authenticate the clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub published: Option<u16>,
+}
+
+/// A port of the gateways that leads to a port of the members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublishedPort {
+    /// The port on which gateways listen.
+    pub gateway: u16,
+    /// The port number on the member's address.
+    pub member: u16,
+}
+
+impl MemberSetSpec {
+    /// The port that gateways publish. Validation allows at most one such port.
+    pub fn published_port(&self) -> Option<PublishedPort> {
+        let mut open_ports = self.ports.values().filter(|port| !port.peers_only);
+
+        open_ports.find_map(|port| {
+            Some(PublishedPort {
+                gateway: port.published?,
+                member: port.port,
+            })
+        })
+    }
 }
 
 /// The scripts of a member, each a program with its arguments.
@@ -159,6 +186,12 @@ impl MemberRoutes {
     /// The address from which a member sees the connections of applications arrive.
     pub fn caller_address(&self) -> Ipv4Addr {
         self.address(200)
+    }
+
+    /// The address from which a member sees the connections to its published port arrive. This address differs from
+    /// [`Self::caller_address`], because the platform has not authenticated those clients.
+    pub fn gateway_address(&self) -> Ipv4Addr {
+        self.address(201)
     }
 
     /// The index of the member on `host`.

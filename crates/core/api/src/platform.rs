@@ -20,7 +20,7 @@ pub use crate::network::Network;
 use dujiang_types::{AppId, DcId, HostId, RegionId};
 
 use crate::Resource;
-use crate::member_set::MemberSetSpec;
+use crate::member_set::{MemberSetSpec, PublishedPort};
 use crate::process::{ProcessSpec, WEB};
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
@@ -439,6 +439,18 @@ impl ApplicationSpec {
             && !self.sdk
             && !self.database
             && self.cache.is_none()
+    }
+
+    /// The port of the application's members that gateways publish.
+    pub fn published_port(&self) -> Option<PublishedPort> {
+        self.members.as_ref()?.published_port()
+    }
+
+    /// Whether this spec publishes a port that the stored spec, `old`, does not publish in the same way. Such a change
+    /// needs approval in every zone.
+    pub fn adds_published_port(&self, old: Option<&Self>) -> bool {
+        let port = self.published_port();
+        port.is_some() && port != old.and_then(Self::published_port)
     }
 
     /// The number of the application's worker instances on each host.

@@ -1,7 +1,7 @@
 //! The rules that tie applications and their subscriptions to environments and zones.
 
 use dujiang_api::database_options::SIZE_MIB_DEFAULT;
-use dujiang_api::platform::{ApplicationSpec, DEV_TEST};
+use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DMZ};
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_types::{FieldError, Problem};
@@ -66,6 +66,17 @@ pub(crate) fn admit(
         !(is_dev_test && is_shared),
         "spec.hostnames",
         "an application in dev/test cannot share the hostnames of production; use its own instead of `*` or `sdk`",
+    )?;
+
+    // A tenant in the DMZ would expect clients from other networks, which must never reach the ordinary gateway.
+    let is_in_dmz = environment.is_some_and(|environment| environment.spec.zone == DMZ);
+    let publishes_port = new
+        .typed::<ApplicationSpec>()
+        .is_ok_and(|application| application.spec.published_port().is_some());
+    require(
+        !(is_in_dmz && publishes_port),
+        "spec.members.ports",
+        "an application in the DMZ cannot publish a port, because DMZ gateways relay only HTTP; remove `published`, or use another zone",
     )?;
 
     let is_placeholder = new

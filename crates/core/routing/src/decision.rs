@@ -18,7 +18,7 @@ use dujiang_types::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId, slot_of}
 
 use crate::affinity::AffinityHost;
 use crate::boundary::{is_internal_path, may_resolve_to};
-use crate::table::{ApplicationRoute, BackendRoute, CertificateRoute, Grant};
+use crate::table::{ApplicationRoute, BackendRoute, CertificateRoute, Grant, PublishedRoute};
 use crate::{Mode, RoutingTable, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
@@ -297,6 +297,12 @@ pub enum HeaderText<'a> {
 }
 
 impl CompiledTable {
+    /// The published TCP port of each application that has one.
+    pub fn published_ports(&self) -> impl Iterator<Item = (&AppId, &PublishedRoute)> {
+        let applications = self.source.applications.iter();
+        applications.filter_map(|(id, route)| Some((id, route.published.as_ref()?)))
+    }
+
     /// Compiles the control plane's routing table into the lookup structures that the gateway of `host` uses for each
     /// request. If slot ranges overlap, the first unit wins.
     pub fn new(table: &RoutingTable, host: &HostId) -> Self {

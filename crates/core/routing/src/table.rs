@@ -7,6 +7,7 @@ use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
+use dujiang_api::member_set::{MemberRoutes, PublishedPort};
 use dujiang_api::platform::RouteRule;
 use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
@@ -119,6 +120,20 @@ pub struct ApplicationRoute {
     /// The application's own TLS certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateRoute>,
+    /// The TCP port of the application's members that gateways publish.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub published: Option<PublishedRoute>,
+}
+
+/// The routing table's entry for a published TCP port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublishedRoute {
+    /// The gateways' port, and the members' port to which it leads.
+    pub port: PublishedPort,
+    /// The tenant whose connection limit applies.
+    pub tenant: String,
+    /// Where the members run.
+    pub routes: MemberRoutes,
 }
 
 /// The routing table's entry for a `TlsCertificate`. Gateways request the certificate and its key separately, because

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 
 use dujiang_client::Client;
 use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Connector, Identity, Role};
+use dujiang_routing::CompiledTable;
 use dujiang_service::files;
 use dujiang_types::Revision;
 use tokio::sync::watch;
@@ -22,6 +23,7 @@ use crate::health::HealthRegistry;
 use crate::limits::CONNECT_MAX;
 use crate::metrics::Metrics;
 use crate::options::{AccessLog, Options};
+use crate::published::{PublishedCounts, PublishedPorts};
 use crate::response_journal::{self, JournalQueue};
 use crate::stats::Counts;
 use crate::threads::{self, Event};
@@ -140,6 +142,7 @@ impl Gateway {
             canaries: canaries.clone(),
             health: health.clone(),
             table: table_rx.clone(),
+            published: gateway.start_published_ports(&options, table_rx.clone())?,
         });
 
         let server = dns::Server {
@@ -148,11 +151,7 @@ impl Gateway {
             dns_table: dns_table_rx,
             client: gateways,
         };
-        gateway.threads.push(threads::dns_server(
-            server,
-            stopped.clone(),
-            &gateway.event_tx,
-        )?);
+        gateway.start_server("gateway-dns", || dns::run(server))?;
 
         let background = threads::background(
             link,
@@ -193,6 +192,31 @@ impl Gateway {
 
         tracing::info!(addresses = ?gateway.addresses, threads, "gateway listening");
         Ok(gateway)
+    }
+
+    fn start_server<F: Future<Output = ()>>(
+        &mut self,
+        name: &str,
+        run: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<(), Error> {
+        let thread = threads::server(name, run, self.stop.subscribe(), &self.event_tx)?;
+        self.threads.push(thread);
+        Ok(())
+    }
+
+    /// Starts the thread that serves the published TCP ports, and returns its counters. A DMZ gateway publishes no port.
+    fn start_published_ports(
+        &mut self,
+        options: &Options,
+        table: watch::Receiver<Option<Arc<CompiledTable>>>,
+    ) -> Result<Arc<PublishedCounts>, Error> {
+        let counts = Arc::<PublishedCounts>::default();
+        if options.host_gateway.is_none() {
+            let ports = PublishedPorts::new(options, Arc::clone(&counts));
+            self.start_server("gateway-tcp", || ports.run(table))?;
+        }
+
+        Ok(counts)
     }
 
     fn start_log(

@@ -47,6 +47,7 @@ mod options;
 mod payload;
 mod problem;
 mod proxy;
+mod published;
 mod response_body;
 mod response_head;
 mod response_journal;

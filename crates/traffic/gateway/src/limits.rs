@@ -37,6 +37,10 @@ pub const HEAD_BYTES_MAX: usize = 16 << 10;
 pub const BODY_BYTES_MAX: u64 = 8 << 20;
 /// The most client connections over all threads. Each costs up to 2 x `HEAD_BYTES_MAX`: 256 MiB if all are malicious.
 pub const CONNECTIONS_MAX: usize = 8_192;
+/// The most connections to all published TCP ports. Each costs two sockets and about 64 KiB: 512 MiB in total.
+pub const PUBLISHED_CONNECTIONS_MAX: usize = 8_192;
+/// The default limit on the connections to the published TCP ports of one tenant, which leaves room for other tenants.
+pub const PUBLISHED_CONNECTIONS_PER_TENANT_MAX: usize = 1_024;
 /// The most requests that one thread may have in flight to one unit by default. Beyond it, the unit counts as
 /// overloaded.
 pub const IN_FLIGHT_PER_UNIT_MAX: u64 = 4_096;

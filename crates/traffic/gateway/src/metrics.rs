@@ -17,6 +17,7 @@ use crate::calls::Edges;
 use crate::canary::{CanaryCounts, TRACKS};
 use crate::counter::Counter;
 use crate::health::HealthRegistry;
+use crate::published::PublishedCounts;
 use crate::stats::{Counts, Histogram, Shard, ThreadCounts};
 
 pub(crate) struct Metrics {
@@ -25,6 +26,7 @@ pub(crate) struct Metrics {
     pub(crate) canaries: Arc<CanaryCounts>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
+    pub(crate) published: Arc<PublishedCounts>,
 }
 
 impl fmt::Debug for Metrics {
@@ -141,6 +143,7 @@ impl Collector for Metrics {
         )?;
         self.holding(&mut encoder, &units)?;
         self.threads(&mut encoder)?;
+        self.published_ports(&mut encoder)?;
 
         self.instances(&mut encoder)
     }
@@ -349,6 +352,35 @@ impl Metrics {
                 None,
                 MetricType::Gauge,
             )?)?;
+        }
+
+        Ok(())
+    }
+
+    fn published_ports(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let all = self.published.all();
+
+        let help = "Connections to a published port, by outcome: accepted, or refused at a limit.";
+        let mut family =
+            encoder.encode_descriptor("published_connections", help, None, MetricType::Counter)?;
+        for (application, counts) in &all {
+            for (outcome, counter) in [("accepted", &counts.accepted), ("refused", &counts.refused)]
+            {
+                let labels = [("service", application.as_str()), ("outcome", outcome)];
+                ConstCounter::new(counter.get()).encode(family.encode_family(&labels)?)?;
+            }
+        }
+
+        let help = "Open connections to a published port.";
+        let mut family = encoder.encode_descriptor(
+            "published_connections_open",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (application, counts) in &all {
+            let labels = [("service", application.as_str())];
+            ConstGauge::new(counts.open.get()).encode(family.encode_family(&labels)?)?;
         }
 
         Ok(())

@@ -83,6 +83,8 @@ pub struct Limits {
     /// The most client connections over all threads. At the limit, the gateway closes some connections to make room for
     /// new ones.
     pub connections_max: usize,
+    /// The most connections to the published TCP ports of one tenant. Further connections are reset.
+    pub published_connections_per_tenant_max: usize,
     /// The most requests that one thread may have in flight to one unit. Beyond it, the unit counts as overloaded.
     pub in_flight_per_unit_max: u64,
     /// The size limit of a request body, in bytes.
@@ -110,6 +112,7 @@ impl Default for Limits {
             hold_max: limits::HOLD_MAX,
             held_per_unit_max: limits::HELD_PER_UNIT_MAX,
             connections_max: limits::CONNECTIONS_MAX,
+            published_connections_per_tenant_max: limits::PUBLISHED_CONNECTIONS_PER_TENANT_MAX,
             in_flight_per_unit_max: limits::IN_FLIGHT_PER_UNIT_MAX,
             body_bytes_max: limits::BODY_BYTES_MAX,
             buffered_bytes_max: limits::BUFFERED_BYTES_MAX,

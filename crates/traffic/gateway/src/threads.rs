@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::control_link::ControlLink;
 use crate::error::Error;
 use crate::metrics::Metrics;
-use crate::{accept, admin, affinity, dns, worker};
+use crate::{accept, admin, affinity, worker};
 
 /// A reason for the gateway to shut down: a termination signal, or the exit of one of its threads.
 pub(crate) enum Event {
@@ -130,13 +130,14 @@ pub(crate) fn background(
     })
 }
 
-/// Spawns the thread that runs the gateway's DNS server, so that HTTP traffic cannot delay DNS responses.
-pub(crate) fn dns_server(
-    server: dns::Server,
+/// Spawns a thread that runs one server until shutdown, such as the DNS server. That server and the HTTP traffic then
+/// cannot delay each other.
+pub(crate) fn server<F: Future<Output = ()>>(
+    name: &str,
+    run: impl FnOnce() -> F + Send + 'static,
     mut stopped: watch::Receiver<bool>,
     events: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
-    let name = "gateway-dns";
     let failed = |source| Error::Thread {
         name: name.to_owned(),
         source,
@@ -149,7 +150,7 @@ pub(crate) fn dns_server(
     spawn(name, events, move || {
         runtime.block_on(async {
             tokio::select! {
-                () = dns::run(server) => {}
+                () = run() => {}
                 _ = stopped.wait_for(|stopped| *stopped) => {}
             }
             // Exit only at shutdown; an earlier exit would stop the gateway.

@@ -52,14 +52,18 @@ pub(crate) fn listen(
             for &port in &binding.ports {
                 let listener = network.listen_at(address, port)?;
                 let client = Arc::clone(&client);
-                endpoints.spawn(accept_up_to(CONNECTIONS_MAX, listener, move |stream| {
-                    let client = Arc::clone(&client);
-                    async move {
-                        if tune(&stream).is_ok() {
-                            client.relay(stream, destination, port).await;
+                endpoints.spawn(accept_up_to(
+                    CONNECTIONS_MAX,
+                    listener,
+                    move |mut stream| {
+                        let client = Arc::clone(&client);
+                        async move {
+                            if tune(&stream).is_ok() {
+                                client.relay(&mut stream, destination, port).await;
+                            }
                         }
-                    }
-                }));
+                    },
+                ));
             }
         }
 

@@ -14,7 +14,9 @@ use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::tls_certificate::TlsCertificateSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_pki::covers_hostname;
-use dujiang_routing::table::{ApplicationRoute, CanaryRoute, CertificateRoute, Grant};
+use dujiang_routing::table::{
+    ApplicationRoute, CanaryRoute, CertificateRoute, Grant, PublishedRoute,
+};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 use dujiang_types::{AppId, HostId, UnitId};
 
@@ -173,6 +175,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
             .get::<DurableCacheSpec>(name)
             .and_then(|durable| durable.status.route()),
         certificate: None,
+        published: published_route(application),
     };
     if application.metadata.deleted_at.is_none() {
         route.certificate = certificate_route(cache, name, &route);
@@ -187,6 +190,18 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         is_private: true,
         ..ApplicationRoute::default()
     }
+}
+
+/// The entry for an application's published port; `None` if there is none, or if the application has no running members.
+fn published_route(application: &Application) -> Option<PublishedRoute> {
+    let port = application.spec.published_port()?;
+    let set = application.status.members.as_ref()?;
+
+    application.is_active().then(|| PublishedRoute {
+        port,
+        tenant: application.scope().tenant().unwrap_or_default().to_owned(),
+        routes: set.routes.clone(),
+    })
 }
 
 /// The entry for an application's own certificate; `None` if there is none, or if it covers no hostname of `route`.

@@ -173,13 +173,18 @@ impl Records {
 
     /// Returns how long an approval may take, like [`Self::approval`]. For an implicit pipeline, approval is needed
     /// only in production or where any other change of the application needs approval, and not if the caller works
-    /// alone.
+    /// alone. A plan that publishes a new port needs approval in every zone and mode, unless the caller works alone.
     pub(super) async fn approval_for(
         &self,
         cluster: &Cluster,
+        plan: &Plan,
         mode: Mode,
         caller: &Caller,
     ) -> ApiResult<Option<Duration>> {
+        if self.adds_published_port(plan) && !approval::works_alone(cluster, caller).await? {
+            return Ok(Some(APPROVAL_TTL));
+        }
+
         if is_implicit(&self.pipeline) {
             let is_protected = cluster.unguarded_snapshot().settings().production
                 || approval::is_protected(cluster, PipelineSpec::PLURAL, self.pipeline.id())
@@ -190,6 +195,13 @@ impl Records {
         }
 
         self.approval(cluster, mode).await
+    }
+
+    /// Whether `plan` publishes a port that the stage's application does not publish yet.
+    pub(super) fn adds_published_port(&self, plan: &Plan) -> bool {
+        let old = self.application.as_ref();
+        plan.spec
+            .adds_published_port(old.map(|application| &application.spec))
     }
 
     /// Fails if the release may not enter the stage now: the stage already runs it, it is not verified in the previous

@@ -140,7 +140,11 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             changes: plan.changes(cluster, &records).await?,
             ..Admission::harmless(summary)
         };
-        Ok(admission.approval(records.approval_for(cluster, P::MODE, caller).await?))
+        Ok(admission.approval(
+            records
+                .approval_for(cluster, &plan, P::MODE, caller)
+                .await?,
+        ))
     }
 
     async fn run(
@@ -474,6 +478,14 @@ async fn check(
     }
 
     let (plan, findings) = Plan::checked(cluster, records, mode).await?;
+
+    // An automatic promotion has not passed `admit`, so nobody was asked for approval.
+    if operation.spec.requested_by == "controller" && records.adds_published_port(&plan) {
+        return Err(rejected(
+            "the release publishes a port, which needs approval; promote the release manually",
+        ));
+    }
+
     if let Some(spec) = preparatory_spec(records, &plan.spec, mode, operation) {
         ctx.txn = put(cluster, name, &spec).await?;
     }

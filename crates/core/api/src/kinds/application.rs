@@ -133,6 +133,7 @@ impl Kind for ApplicationSpec {
         validate_cache(spec, old, errors);
         super::stateful::validate(spec, old, errors);
         super::members::validate(new, old, errors);
+        super::published_port::validate(new, old, others, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
         validate_affinity(spec, errors);
@@ -177,7 +178,9 @@ impl Kind for ApplicationSpec {
     }
 
     fn lookup_keys(application: &Application) -> Vec<String> {
-        application.spec.dns_names()
+        let mut keys = application.spec.dns_names();
+        keys.extend(super::published_port::lookup_keys(application));
+        keys
     }
 
     fn references(resource: &Application) -> Vec<Reference> {

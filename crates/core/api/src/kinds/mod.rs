@@ -5,6 +5,7 @@ mod datacenter;
 mod host;
 mod members;
 mod processes;
+mod published_port;
 mod service;
 mod settings;
 mod stateful;

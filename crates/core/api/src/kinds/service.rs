@@ -45,6 +45,11 @@ impl Kind for ServiceClassSpec {
         let spec = &new.spec;
         validate_member_set("spec.members", &spec.members, errors);
         errors.require(
+            spec.members.ports.values().all(|port| port.published.is_none()),
+            "spec.members.ports",
+            "a service cannot publish a port, because external clients have no account; remove `published`",
+        );
+        errors.require(
             spec.command.first().is_some_and(|word| !word.is_empty()),
             "spec.command",
             "members need a command",

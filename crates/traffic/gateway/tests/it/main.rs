@@ -12,6 +12,7 @@ mod http;
 mod mtls;
 mod nginx;
 mod overload;
+mod published_ports;
 mod retry;
 mod routing;
 mod service_calls;

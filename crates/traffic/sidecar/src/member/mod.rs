@@ -1,7 +1,7 @@
 //! Supervises the member of a clustered application: its server, its scripts and its connections (ADR 0151).
 //!
 //! ```text
-//! applications, peers, the agent ─► tunnel server ─► the server's ports, or a script
+//! applications, gateways, peers, the agent ─► tunnel server ─► the server's ports, or a script
 //! the server ─► peer endpoints ─► the other members' tunnel servers
 //! the `status` script ─► health ─► heartbeats, the agent's probe, and the cluster file
 //! ```

@@ -1,4 +1,4 @@
-//! Accepts the connections of peers, applications and the agent, and decides what each may do.
+//! Accepts the connections of peers, applications, gateways and the agent, and decides what each may do.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -14,6 +14,7 @@ use dujiang_pki::{Acceptor, AllowedPeers, Role, SpiffeId};
 use dujiang_types::scope::name_of;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, sink};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::server::TlsStream;
 
@@ -23,6 +24,9 @@ use crate::context::accept_up_to;
 
 /// The most connections of one member. Further clients wait.
 const CONNECTIONS_MAX: usize = 4_096;
+/// The most connections to a member's published port. Anyone can open such connections, so they must leave room for
+/// peers, applications and the agent.
+const PUBLISHED_CONNECTIONS_MAX: usize = CONNECTIONS_MAX / 2;
 /// How long a client may take for its TLS handshake and its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a script's summary that reach the agent.
@@ -35,6 +39,8 @@ enum Client {
     Peer(usize),
     /// An application that uses the members.
     Caller,
+    /// A gateway, which relays the clients of the published port.
+    Gateway,
     /// The agent of the member's own host.
     Agent,
 }
@@ -65,6 +71,7 @@ fn authorize(
         (Role::Application, None) if caller_uid.is_some_and(|uid| uid == name.uid()) => {
             Client::Caller
         }
+        (Role::Gateway, None) if spec.published_port().is_some() => Client::Gateway,
         (Role::Agent, None) if is_on_host_of(own.index) => Client::Agent,
         _ => {
             return Err(
@@ -82,6 +89,9 @@ fn authorize(
             .ports
             .values()
             .any(|port| port.port == number && !(port.peers_only && client == Client::Caller)),
+        (Purpose::Connect(number), Client::Gateway) => spec
+            .published_port()
+            .is_some_and(|port| port.member == number),
         _ => false,
     };
     is_allowed
@@ -95,15 +105,17 @@ pub(super) async fn serve(member: Arc<Member>) -> io::Result<()> {
         .address
         .ok_or_else(|| io::Error::other("the member has no address"))?;
     let listener = TcpListener::bind(address).await?;
-    let clients = AllowedPeers::roles(&[Role::Application, Role::Agent]);
+    let clients = AllowedPeers::roles(&[Role::Application, Role::Gateway, Role::Agent]);
     let acceptor = Acceptor::new(&member.context.identity, clients).map_err(io::Error::other)?;
+    let published = Arc::new(Semaphore::new(PUBLISHED_CONNECTIONS_MAX));
 
     accept_up_to(CONNECTIONS_MAX, listener, |stream| {
         let member = Arc::clone(&member);
         let acceptor = acceptor.clone();
+        let published = Arc::clone(&published);
         async move {
             // The client learns of a failure from the closed connection.
-            let _ = Box::pin(serve_connection(&member, &acceptor, stream)).await;
+            let _ = Box::pin(serve_connection(&member, &acceptor, &published, stream)).await;
         }
     })
     .await;
@@ -113,6 +125,7 @@ pub(super) async fn serve(member: Arc<Member>) -> io::Result<()> {
 async fn serve_connection(
     member: &Member,
     acceptor: &Acceptor,
+    published: &Semaphore,
     stream: TcpStream,
 ) -> io::Result<()> {
     tune(&stream)?;
@@ -126,7 +139,8 @@ async fn serve_connection(
     // The same decision admits the connection, and later closes the connection.
     let admit = |state: &State| {
         let client = authorize(&member.spec, &state.view, member.id, &name, request)?;
-        let needs_open = client == Client::Caller && request.purpose != Purpose::Watch;
+        let needs_open =
+            matches!(client, Client::Caller | Client::Gateway) && request.purpose != Purpose::Watch;
         let single_writer = member.spec.single_writer;
 
         if needs_open && !state.heartbeat(single_writer, Instant::now()).is_open {
@@ -148,6 +162,12 @@ async fn serve_connection(
         },
         Purpose::Run(script) => run(member, script, tunnel).await,
         Purpose::Connect(port) => {
+            let permit = (client == Client::Gateway).then(|| published.try_acquire());
+            if matches!(permit, Some(Err(_))) {
+                let refusal = "the published port has too many connections";
+                return reply(&mut tunnel, Some(refusal.to_owned())).await;
+            }
+
             let (source, own) = addresses(member, client);
             match member.network.connect_from(source, own, port).await {
                 Ok(mut server) => {
@@ -168,6 +188,7 @@ fn addresses(member: &Member, client: Client) -> (Ipv4Addr, Ipv4Addr) {
     let source = match client {
         Client::Peer(index) => routes.member_address(index),
         Client::Caller | Client::Agent => routes.caller_address(),
+        Client::Gateway => routes.gateway_address(),
     };
 
     (source, routes.member_address(member.id.index))
@@ -258,6 +279,51 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn admits_gateways_only_to_the_published_port() {
+        let published: MemberSetSpec = serde_json::from_value(json!({"volume_mib": 64, "scripts": {}, "ports": {
+            "admin": {"port": 8080}, "mqtt": {"port": 1883, "published": 10_883}, "raft": {"port": 4567, "peers_only": true}}}))
+        .unwrap();
+        let mut private = published.clone();
+        private.ports.get_mut("mqtt").unwrap().published = None;
+
+        let view = MemberSetStatus::default();
+        let own = MemberId {
+            index: 0,
+            volume: 0,
+        };
+        for (spec, role, purpose, is_admitted) in [
+            (&published, "gateway", Purpose::Watch, true),
+            (&published, "gateway", Purpose::Connect(1883), true),
+            (&published, "gateway", Purpose::Connect(8080), false),
+            (&published, "gateway", Purpose::Connect(4567), false),
+            (&published, "gateway", Purpose::Connect(10_883), false),
+            (
+                &published,
+                "gateway",
+                Purpose::Run(DataScript::Backup),
+                false,
+            ),
+            (&published, "dmz-gateway", Purpose::Connect(1883), false),
+            (&private, "gateway", Purpose::Watch, false),
+            (&private, "gateway", Purpose::Connect(1883), false),
+        ] {
+            let name = format!("spiffe://p/dc/b/{role}").parse().unwrap();
+            let request = Request {
+                volume: 0,
+                peer: None,
+                purpose,
+            };
+
+            let client = authorize(spec, &view, own, &name, request).ok();
+            assert_eq!(
+                client,
+                is_admitted.then_some(Client::Gateway),
+                "{name} {request:?}"
+            );
+        }
+    }
 
     #[test]
     fn admits_only_current_peers_declared_callers_and_the_own_agent() {
