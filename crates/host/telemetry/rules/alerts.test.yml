@@ -477,6 +477,68 @@ tests:
               summary: "The bucket of a has no recent backup"
               runbook_url: docs/runbooks/BucketBackupOverdue.md
 
+  - name: services that are closed, lack a member or lack a backup
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_service_ready{application="a"}', values: "0x15" }
+      - { series: 'dujiang_control_service_replicated{application="a"}', values: "0x15" }
+      - { series: 'dujiang_control_service_ready{application="b"}', values: "1x15" }
+      - { series: 'dujiang_control_service_replicated{application="b"}', values: "0x15" }
+      - { series: 'dujiang_control_service_ready{application="restarted"}', values: "1 0 0 1x12" }
+      - { series: 'dujiang_control_service_replicated{application="restarted"}', values: "0x8 1x6" }
+      - { series: 'dujiang_control_service_backup_overdue{application="a"}', values: "0x15" }
+      - { series: 'dujiang_control_service_backup_overdue{application="b"}', values: "1x15" }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: ServiceNotReady }
+      - eval_time: 4m
+        alertname: ServiceNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, application: a }
+            exp_annotations:
+              summary: "The service a accepts no writes"
+              runbook_url: docs/runbooks/ServiceNotReady.md
+      - { eval_time: 8m, alertname: ServiceNotReplicated }
+      - eval_time: 12m
+        alertname: ServiceNotReplicated
+        exp_alerts:
+          - exp_labels: { severity: warning, application: b }
+            exp_annotations:
+              summary: "A member of the service b is down or has not caught up"
+              runbook_url: docs/runbooks/ServiceNotReplicated.md
+      - eval_time: 8m
+        alertname: ServiceBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, application: b }
+            exp_annotations:
+              summary: "The service b has no recent backup"
+              runbook_url: docs/runbooks/ServiceBackupOverdue.md
+
+  - name: volumes of members with too small a share or too few bytes free
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_sidecar_member_volume_available_bytes{process="small",dc="a"}', values: "2.5e8x5" }
+      - { series: 'dujiang_sidecar_member_volume_size_bytes{process="small",dc="a"}', values: "1e9x5" }
+      - { series: 'dujiang_sidecar_member_volume_available_bytes{process="small",dc="b"}', values: "3e8x5" }
+      - { series: 'dujiang_sidecar_member_volume_size_bytes{process="small",dc="b"}', values: "1e9x5" }
+      - { series: 'dujiang_sidecar_member_volume_available_bytes{process="large",dc="a"}', values: "1.4e10x5" }
+      - { series: 'dujiang_sidecar_member_volume_size_bytes{process="large",dc="a"}', values: "1e11x5" }
+      - { series: 'dujiang_sidecar_member_volume_available_bytes{process="large",dc="b"}', values: "1.6e10x5" }
+      - { series: 'dujiang_sidecar_member_volume_size_bytes{process="large",dc="b"}', values: "1e11x5" }
+      - { series: 'dujiang_sidecar_member_volume_available_bytes{process="tiny",dc="a"}', values: "5e7x5" }
+      - { series: 'dujiang_sidecar_member_volume_size_bytes{process="tiny",dc="a"}', values: "6e7x5" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MemberVolumeAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, application: small, process: small, dc: a }
+            exp_annotations:
+              summary: "The member of small in a has an almost full volume"
+              runbook_url: docs/runbooks/MemberVolumeAlmostFull.md
+          - exp_labels: { severity: warning, application: large, process: large, dc: a }
+            exp_annotations:
+              summary: "The member of large in a has an almost full volume"
+              runbook_url: docs/runbooks/MemberVolumeAlmostFull.md
+
   - name: durable caches without a primary or a replica
     interval: 1m
     input_series:

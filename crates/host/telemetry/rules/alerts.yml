@@ -591,6 +591,45 @@ groups:
         annotations:
           summary: "The cache of {{ $labels.application }} has no in-sync replica in another data center"
           runbook_url: docs/runbooks/CacheNotReplicated.md
+      - alert: ServiceNotReady
+        expr: max by (application) (dujiang_control_service_ready) == 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "The service {{ $labels.application }} accepts no writes"
+          runbook_url: docs/runbooks/ServiceNotReady.md
+      # A rolling restart stops each of the three members in turn, which must not raise this alert.
+      - alert: ServiceNotReplicated
+        expr: max by (application) (dujiang_control_service_replicated) == 0 and max by (application) (dujiang_control_service_ready) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A member of the service {{ $labels.application }} is down or has not caught up"
+          runbook_url: docs/runbooks/ServiceNotReplicated.md
+      - alert: ServiceBackupOverdue
+        expr: max by (application) (dujiang_control_service_backup_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service {{ $labels.application }} has no recent backup"
+          runbook_url: docs/runbooks/ServiceBackupOverdue.md
+      # Engines stop with about 100 MiB free, so 15 % of a small volume would be too late a warning.
+      # An application can choose the label `application` of its own series, but not the label `process`, which is its id.
+      - alert: MemberVolumeAlmostFull
+        expr: |
+          label_replace(
+            min by (process, dc) (
+              dujiang_sidecar_member_volume_available_bytes / dujiang_sidecar_member_volume_size_bytes < 0.15
+              or dujiang_sidecar_member_volume_available_bytes / dujiang_sidecar_member_volume_size_bytes < 0.5
+              and dujiang_sidecar_member_volume_available_bytes < 256 * 1024 * 1024
+            ),
+            "application", "$1", "process", "(.+)"
+          )
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The member of {{ $labels.application }} in {{ $labels.dc }} has an almost full volume"
+          runbook_url: docs/runbooks/MemberVolumeAlmostFull.md
       - alert: ApplicationUnplaced
         expr: max(dujiang_control_applications_unplaced) > 0
         for: 15m

@@ -31,10 +31,12 @@ const COMMON: [&str; 9] = [
 const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
 /// Series that exist only with a real Incus. The API server's tests on Incus check their names.
 const NEED_INCUS: &[&str] = &["_disk_backup_", "_machine_unknown", "_pool_member_down"];
-/// Series that exist only with an object store and a durable cache. The Django scenario checks these series.
-pub(super) const NEED_STORAGE: &[&str] = &["_object_store_", "_durable_cache_"];
+/// Series that exist only with a bucket and a durable cache. The Django scenario checks these series.
+pub(super) const NEED_STORAGE: &[&str] = &["_object_store_", "_bucket_backup_", "_durable_cache_"];
 /// Series that exist only with a singleton and a volume. The Gitea scenario checks these series.
 pub(super) const NEED_VOLUME: &[&str] = &["_singleton_", "_replicated_volume_"];
+/// Series that exist only with a service that has three members and backups.
+pub(super) const NEED_SERVICE: &[&str] = &["_control_service_", "_member_volume_"];
 /// Series that exist only during a major upgrade, whose scenario checks them.
 pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 
@@ -168,6 +170,7 @@ async fn rules_match_real_metrics_and_fire() {
         NEED_VOLUME,
         NEED_CERTIFICATE,
         NEED_STORAGE,
+        NEED_SERVICE,
         NEED_UPGRADE,
         NEED_FAULT,
         NEED_DEV_TEST,
