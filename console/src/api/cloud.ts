@@ -11,6 +11,7 @@ import type {
   Image,
   Machine,
   Pool,
+  ServiceClass,
   Subscription,
   Template,
   VirtualNetwork,
@@ -37,6 +38,7 @@ interface Kinds {
   flowrules: FlowRule;
   apis: Api;
   subscriptions: Subscription;
+  serviceclasses: ServiceClass;
 }
 
 export type Lists<Plural extends keyof Kinds> = { [P in Plural]: Kinds[P][] };

@@ -10,7 +10,7 @@
   import ActionButton from '../components/ui/ActionButton.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
-  import { affects, isFinished } from '../model/operation';
+  import { isRestarting } from '../model/operation';
   import { pathTo } from '../model/routes';
   import { navigate } from '../router.svelte';
 
@@ -20,10 +20,7 @@
   let command = $state('');
 
   const application = $derived(live.applications[name]);
-  const isRollingOut = $derived(
-    !!application?.status.canary ||
-      live.operations.some((operation) => operation.spec.type === 'restart' && affects(operation, 'applications', name) && !isFinished(operation)),
-  );
+  const isRollingOut = $derived(!!application?.status.canary || isRestarting(live.operations, name));
   // The autoscaler would overwrite a fixed number of instances.
   const scalingFields = $derived([...(application?.spec.autoscale ? [] : ['instances']), ...(application?.spec.sdk ? [] : ['autoscale'])]);
 
@@ -34,8 +31,15 @@
 </script>
 
 {#if application && !application.spec.suspended}
-  <WorkflowButton type="restart" params={{ application: name }} subject={application.metadata.name} permission="applications.restart" blocked={isRollingOut && t().rollout.states.progressing} />
-  {#if !application.spec.singleton}<EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />{/if}
+  <WorkflowButton
+    type="restart"
+    params={{ application: name }}
+    subject={application.metadata.name}
+    permission="applications.restart"
+    effects={application.spec.members ? t().catalog.effects.restart : undefined}
+    blocked={isRollingOut && t().rollout.states.progressing}
+  />
+  {#if !application.spec.singleton && !application.spec.members}<EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />{/if}
   {#if application.spec.release}<RollBackButton {application} />{/if}
   {#if !application.spec.sdk}
     <ActionButton label={t().workflows.exec} permission="applications.exec">

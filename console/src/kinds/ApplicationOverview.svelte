@@ -2,6 +2,7 @@
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
+  import UsedServices from '../components/catalog/UsedServices.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
   import ConsumerTable from '../components/services/ConsumerTable.svelte';
@@ -16,14 +17,15 @@
   let { name }: { name: string } = $props();
 
   const application = $derived(live.applications[name]);
+  const hasMembers = $derived(!!application?.spec.members);
   const units = $derived(live.units.filter(({ spec }) => spec.application === name).map(({ metadata }) => idOf(metadata)));
 </script>
 
 {#if application}<RolloutStatus {application} />{/if}
 <InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
-{#if application}<ProcessTable {application} />{/if}
-<MetricPanels panels={panelsOf.application(name)} />
+{#if application}<ProcessTable {application} /><UsedServices {application} />{/if}
+<MetricPanels panels={hasMembers ? panelsOf.service(name) : panelsOf.application(name)} />
 <RecentLogs query="process={name}" />
-<ConsumerTable application={name} />
+{#if !hasMembers}<ConsumerTable application={name} />{/if}
 {#if units.length > 0 && session.can('metrics.read')}<SloTable application={name} />{/if}
 <RelatedOperations plural="units" names={units} application={name} />

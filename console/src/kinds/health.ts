@@ -1,11 +1,12 @@
 /** The health of a resource, in one label. */
-import type { Condition, ProvisionStatus, UnitView } from '../api/generated';
+import type { Condition, ProvisionStatus, Service, UnitView } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { t } from '../i18n/index.svelte';
 import { INSTANCE_TONES, rolloutOf, singletonOf } from '../model/application';
 import { PROVISION_TONES, isHostLost } from '../model/cloud';
 import { type Resource, resolvePointer } from '../model/resource';
 import { idOf } from '../model/scope';
+import { SERVICE_TONES, serviceState } from '../model/service';
 import { type Tone, isDegraded, unitState, unitTone } from '../model/unit';
 
 export interface Health {
@@ -34,6 +35,12 @@ export function applicationHealth(id: string): Health {
   };
 }
 
+function serviceHealth(service: Service): Health {
+  const isNew = live.hasResources && !live.applications[idOf(service.metadata)]?.status.members?.is_initialized;
+  const state = serviceState(service, isNew);
+  return { tone: SERVICE_TONES[state], text: t().catalog.states[state] };
+}
+
 /** What the agents report about an application or a unit. */
 export function observedHealth({ kind, metadata }: Resource): Health | undefined {
   if (!live.status) return undefined;
@@ -51,6 +58,7 @@ export function healthOf({ resource, health }: { resource: Resource | undefined;
   const provision = resolvePointer(resource, '/status/state') as keyof typeof PROVISION_TONES;
   if (resource?.metadata.deleted_at && provision !== 'deleted') return { tone: 'warning', text: t().resources.terminating };
   if (health) return health;
+  if (resource?.kind === 'Service') return serviceHealth(resource as Service);
   const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
   const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
   if (Object.hasOwn(PROVISION_TONES, provision)) {

@@ -29,6 +29,9 @@ import MachineActions from './MachineActions.svelte';
 import MachineOverview from './MachineOverview.svelte';
 import MigrationSetOverview from './MigrationSetOverview.svelte';
 import PipelineOverview from './PipelineOverview.svelte';
+import ServiceActions from './ServiceActions.svelte';
+import ServiceClassOverview from './ServiceClassOverview.svelte';
+import ServiceOverview from './ServiceOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
 import TenantOverview from './TenantOverview.svelte';
 import UnitActions from './UnitActions.svelte';
@@ -139,6 +142,8 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   volumes: { Overview: DiskOverview },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },
+  serviceclasses: { Overview: ServiceClassOverview },
+  services: { Actions: ServiceActions, Overview: ServiceOverview, hasSummary: true },
   snapshots: { Actions: SnapshotActions },
   tenants: { Overview: TenantOverview },
   invoices: { Overview: InvoiceOverview },
@@ -161,7 +166,7 @@ export function columnsOf(kind: KindInfo): string[] {
 
 function formatCell(field: string, value: unknown): string {
   if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
-  if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
+  if (typeof value === 'boolean' || (['type', 'scheduling', 'replicated'].includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : withNames(formatValue(value));
 }
 

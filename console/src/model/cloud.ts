@@ -4,7 +4,7 @@ import { environmentOf, pathOf, resolve } from './scope';
 import type { Tone } from './unit';
 
 /** The kinds whose deletion can be cancelled within their zone's retention period. */
-export const RESTORABLE = ['applications', 'pipelines', 'tenants', 'projects', 'environments', 'machines', 'volumes', 'snapshots', 'diskbackups', 'networks', 'floatingaddresses', 'loadbalancers'];
+export const RESTORABLE = ['applications', 'services', 'pipelines', 'tenants', 'projects', 'environments', 'machines', 'volumes', 'snapshots', 'diskbackups', 'networks', 'floatingaddresses', 'loadbalancers'];
 
 export const PROVISION_TONES = {
   pending: 'warning',

@@ -63,15 +63,16 @@ const FIXED_FIELDS: Record<string, string[]> = {
   images: ['type'],
   machines: ['flavor', 'image', 'type', 'network', 'ssh_keys', 'user_data', 'anti_affinity', 'restore_from'],
   pools: ['zone', 'data_center', 'address_range'],
+  services: ['class', 'data_centers'],
   subscriptions: ['api'],
   units: ['application', 'port'],
 };
 
 /** The fields that only workflows and their dialogs set. */
-const MANAGED_FIELDS: Record<string, string[]> = { applications: ['release', 'held_by'], volumes: ['restore_from'] };
+const MANAGED_FIELDS: Record<string, string[]> = { applications: ['release', 'held_by', 'service_generation'], services: ['class_generation'], volumes: ['restore_from'] };
 
 /** The fields of an application that a signed release determines. */
-const RELEASE_FIELDS = ['args', 'bucket', 'command', 'cpu_millis', 'env', 'files', 'grace_period_s', 'image', 'memory_mib', 'metrics', 'probe', 'processes', 'services'];
+const RELEASE_FIELDS = ['args', 'bucket', 'command', 'cpu_millis', 'env', 'files', 'grace_period_s', 'image', 'members', 'memory_mib', 'metrics', 'probe', 'processes', 'services', 'uses'];
 
 /** Whether a form offers a field of the spec. `original` is absent for a new resource. */
 export function isEditable(plural: string, field: string, original: Resource | undefined): boolean {

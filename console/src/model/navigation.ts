@@ -23,15 +23,15 @@ export function homeOf(grants: string[]): Home {
 /** Pages by group. A name that is not in `PAGES` is the list of a kind. The first group is always open. */
 export const MENU = {
   pinned: ['overview', 'alerts', 'operations', 'explore'],
-  workloads: ['environments', 'applications', 'machines', 'units', 'databases'],
+  workloads: ['environments', 'applications', 'services', 'machines', 'units', 'databases'],
   infrastructure: ['platform', 'datacenters', 'hosts', 'capacity', 'pools', 'controllers', 'settings'],
   storage: ['volumes', 'snapshots', 'diskbackups', 'buckets', 'replicatedvolumes', 'caches', 'backups', 'lineage', 'migrationsets', 'waves', 'backuprepositories', 'objectstores'],
   networking: ['networks', 'loadbalancers', 'floatingaddresses', 'flowrules', 'flows', 'externalsystems', 'domains'],
-  services: ['servicemap', 'apis', 'subscriptions', 'configs', 'secrets', 'tlscertificates'],
+  integration: ['servicemap', 'apis', 'subscriptions', 'configs', 'secrets', 'tlscertificates'],
   delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries', 'packagemirrors'],
   architecture: ['handbook', 'scorecards', 'standards', 'tenantstandards', 'waivers', 'advisorysets'],
   organization: ['portal', 'tenants', 'projects', 'members', 'invoices', 'adjustments'],
-  catalog: ['offerings', 'flavors', 'images', 'templates', 'zones', 'pricelists', 'tombstones'],
+  catalog: ['serviceclasses', 'offerings', 'flavors', 'images', 'templates', 'zones', 'pricelists', 'tombstones'],
   security: ['users', 'keys', 'audit'],
 };
 

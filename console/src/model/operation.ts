@@ -24,6 +24,9 @@ export function affectsApplication(operation: Operation, application: Applicatio
 
 export const isFinished = ({ status }: Operation) => ['succeeded', 'failed', 'rejected', 'cancelled'].includes(status.state);
 
+export const isRestarting = (operations: Operation[], application: string) =>
+  operations.some((operation) => operation.spec.type === 'restart' && affects(operation, 'applications', application) && !isFinished(operation));
+
 /** The state, refined by a rollback or pause in progress. */
 export function displayState(operation: Operation) {
   const { state, abort, paused } = operation.status;

@@ -72,6 +72,10 @@ export const panelsOf = {
     latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service })),
     ...processes(labelSelector({ process: service }), 'dc'),
   ],
+  service: (process: string): Panel[] => [
+    ...processes(labelSelector({ process }), 'dc').filter(({ name }) => name !== 'network'),
+    { name: 'diskFree', query: `min by (dc) (dujiang_sidecar_member_volume_available_bytes${labelSelector({ process })})`, unit: 'bytes' },
+  ],
   /** `services` are the ids of its applications, which need no escaping. */
   environment: (services: string[]): Panel[] => {
     const anyOf = `=~"${services.join('|')}"`;

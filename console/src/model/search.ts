@@ -5,7 +5,7 @@ import { innerScope, isWithin } from './scope';
 /** These accumulate, and would crowd out everything else. Their owners' pages list them. */
 export const HISTORY_KINDS = ['operations', 'backups', 'diskbackups', 'databases', 'releases', 'advisorysets', 'tombstones'];
 
-const LEADING_KINDS = ['Application', 'Machine', 'Unit', 'Environment', 'Project', 'Tenant', 'Host', 'DataCenter'];
+const LEADING_KINDS = ['Service', 'Application', 'Machine', 'Unit', 'Environment', 'Project', 'Tenant', 'Host', 'DataCenter'];
 
 /** Workloads sort before the parts that are named after them. */
 export const kindRank = ({ kind }: Resource) => (LEADING_KINDS.includes(kind) ? LEADING_KINDS.indexOf(kind) : LEADING_KINDS.length);

@@ -67,7 +67,10 @@
   </div>
   {#if isArchived}<PeriodInput bind:value={period} />{/if}
   {#if kind.writable && rows}
-    <div class="toolbar"><CreateButton primary {plural} {scope} template={extension?.template} /></div>
+    <div class="toolbar">
+      {#if plural === 'serviceclasses'}<CreateButton primary plural="services" scope={scopes.selected} />{/if}
+      <CreateButton primary={plural !== 'serviceclasses'} {plural} {scope} template={extension?.template} />
+    </div>
   {/if}
 </div>
 <ErrorMessage problem={query.problem} />

@@ -49,8 +49,10 @@
   const resource = $derived(row?.resource);
   const health = $derived(row && healthOf(row));
   const cause = $derived(provisionCause(resource?.status as ProvisionStatus | undefined));
+  /** The platform derives a service's application, and refuses to change or delete that application alone. */
+  const belongsToService = $derived(plural === 'applications' && !!live.applications[name]?.spec.service_generation);
   const tabs = $derived.by(() => {
-    const contents = { overview: extension ?? Overview, configuration: resource && extension?.Configuration, details: resource, yaml: resource };
+    const contents = { overview: extension ?? Overview, configuration: resource && !belongsToService && extension?.Configuration, details: resource, yaml: resource };
     return (Object.keys(contents) as (keyof typeof contents)[]).filter((tab) => contents[tab]);
   });
   const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
@@ -73,11 +75,13 @@
     {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}
   </div>
   <div class="toolbar">
-    {#if row}
+    {#if belongsToService}
+      <a href={pathTo('services', name)}>{t().catalog.managedBy(withNames(name))}</a>
+    {:else if row}
       {#if extension}<extension.Actions {name} />{/if}
       <StartOperationButton target={{ kind: kind.kind, name }} />
     {/if}
-    {#if resource}
+    {#if resource && !belongsToService}
       {#if resource.metadata.deleted_at && RESTORABLE.includes(plural)}
         <WorkflowButton type="undelete" params={{ kind: plural, object: name }} subject={name} permission="workloads.restore" />
       {:else if Actions}

@@ -14,9 +14,11 @@
     subject: string;
     permission: string | boolean;
     blocked?: string | false;
+    /** Replaces the workflow's usual consequences. */
+    effects?: string[] | undefined;
   }
 
-  let { type, params, subject, permission, blocked = false }: Props = $props();
+  let { type, params, subject, permission, blocked = false, effects }: Props = $props();
 
   const label = $derived(translate(t().workflows, type));
   const starter = new OperationStarter();
@@ -25,6 +27,6 @@
 
 <ActionButton {label} {permission} {blocked}>
   {#snippet dialog(onclose)}
-    <FormDialog title="{label} {subject}" submitLabel={label} effects={t().effects[type]} {onsubmit} {onclose} />
+    <FormDialog title="{label} {subject}" submitLabel={label} effects={effects ?? t().effects[type]} {onsubmit} {onclose} />
   {/snippet}
 </ActionButton>

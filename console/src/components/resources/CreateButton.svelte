@@ -8,6 +8,7 @@
   import { resultPath } from '../../model/routes';
   import { BUILT_IN, isWithin, levelOf, overlaps } from '../../model/scope';
   import { navigate } from '../../router.svelte';
+  import ServiceDialog from '../catalog/ServiceDialog.svelte';
   import EnvironmentDialog from '../cloud/EnvironmentDialog.svelte';
   import MachineDialog from '../cloud/MachineDialog.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
@@ -27,6 +28,7 @@
   const OWN_FORMS = [
     { plural: 'environments', kind: 'Environment', level: 'project', Dialog: EnvironmentDialog },
     { plural: 'machines', kind: 'Machine', level: 'environment', Dialog: MachineDialog },
+    { plural: 'services', kind: 'Service', level: 'environment', Dialog: ServiceDialog },
   ] as const;
 
   const own = $derived(OWN_FORMS.find((form) => form.plural === plural));
@@ -46,7 +48,9 @@
     blocked={owners.length === 0 && t().cloud[kind.level === 'project' ? 'noProject' : 'noEnvironment']}
   >
     {#snippet dialog(onclose)}
-      {#if own}
+      {#if own?.plural === 'services'}
+        <own.Dialog {owners} template={template?.()} {onclose} />
+      {:else if own}
         <own.Dialog {owners} {onclose} />
       {:else if discovered}
         <EditDialog title={label} kind={discovered} template={template?.()} {owners} onsaved={(saved) => navigate(resultPath(plural, saved))} {onclose} />

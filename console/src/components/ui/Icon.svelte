@@ -9,7 +9,7 @@
     infrastructure: 'M2 2.5h12v4.5H2ZM2 9h12v4.5H2ZM4.5 4.75h1M4.5 11.25h1',
     storage: 'M2.5 4a5.5 2 0 0 0 11 0 5.5 2 0 0 0-11 0v8a5.5 2 0 0 0 11 0V4M2.5 8a5.5 2 0 0 0 11 0',
     networking: 'M6 2h4v3H6ZM1.5 11h4v3h-4ZM10.5 11h4v3h-4ZM8 5v3M3.5 11V8h9v3',
-    services: 'M2 5h11l-3-3M14 11H3l3 3',
+    integration: 'M2 5h11l-3-3M14 11H3l3 3',
     delivery: 'M14 2 2 7l5 2 2 5ZM7 9l7-7',
     architecture: 'M2 6l6-4 6 4ZM2 14h12M4 8.5v3M8 8.5v3M12 8.5v3',
     organization: 'M5.5 5a2.5 2.5 0 0 0 5 0 2.5 2.5 0 0 0-5 0M2.5 14a5.5 4 0 0 1 11 0',

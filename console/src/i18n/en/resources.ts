@@ -143,6 +143,8 @@ export const messages = {
       secret: 'secret',
       api: 'API',
       subscription: 'subscription',
+      service: 'service',
+      serviceclass: 'service class',
       machine: 'machine',
       volume: 'volume',
       snapshot: 'snapshot',

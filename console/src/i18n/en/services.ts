@@ -1,4 +1,4 @@
-/** English messages: the service map, rollouts, configuration and the API catalog. */
+/** English messages: the service map, rollouts, configuration, and the catalogs of services and APIs. */
 
 export const messages = {
   services: {
@@ -13,6 +13,36 @@ export const messages = {
     subscription: 'Subscription',
     limit: 'Rate limit',
     dailyRequests: 'Requests in 24 h',
+  },
+  catalog: {
+    states: { ready: 'Ready', degraded: 'Degraded', starting: 'Starting', unready: 'Not ready', unknown: 'Unknown' },
+    empty: 'The catalog is empty. An administrator adds a class with',
+    settings: 'Version, size and parameters',
+    parameters: 'Parameters',
+    update: 'Update',
+    effects: {
+      create: ['One member starts in the dev/test zone. In other zones, three members start in three data centers.', 'The memory, CPU and volume of each member count toward the quota.'],
+      update: ['The service adopts the current scripts of its class.', 'The members may restart, one at a time. The version and the volume cannot be lowered afterwards.'],
+      restart: ['The members restart one at a time, and close their connections. With only one member, the service is unavailable meanwhile.'],
+    },
+    usage: 'To use the service, add this line to the application’s dujiang.yaml:',
+    variables: 'The application then gets its own account, and these variables:',
+    prefixed: (prefix: string) => `Each variable also exists with the prefix ${prefix}.`,
+    unused: 'No application uses this service.',
+    used: 'Services used',
+    binding: 'Binding',
+    hasAccount: 'Account created',
+    awaitsAccount: 'Waiting for the account',
+    managedBy: (name: string) => `Managed by the service ${name}`,
+    notReplaceable: 'A member can be replaced only while two other members have caught up',
+    loss: 'What a service with three members loses in a failure',
+    failure: 'Lost site',
+    size: 'Size',
+    noBackup: 'No backup yet',
+    backupsUnsupported: 'This class has no backups',
+    backupFailed: 'The last backup or test restore failed',
+    beforeRestore: 'Taken before a restore',
+    discardCurrent: 'Do not back up the current data, because it is damaged. The restore then cannot be undone.',
   },
   rollout: {
     singleton: 'Singleton',

@@ -142,6 +142,8 @@ export const messages = {
       secret: '密钥',
       api: ' API',
       subscription: '订阅',
+      service: '托管服务',
+      serviceclass: '服务类型',
       machine: '云主机',
       volume: '云硬盘',
       snapshot: '快照',

@@ -1,4 +1,4 @@
-/** Chinese messages: the service map, rollouts, configuration and the API catalog. */
+/** Chinese messages: the service map, rollouts, configuration, and the catalogs of services and APIs. */
 
 export const messages = {
   services: {
@@ -13,6 +13,36 @@ export const messages = {
     subscription: '订阅',
     limit: '限流阈值',
     dailyRequests: '24 小时请求数',
+  },
+  catalog: {
+    states: { ready: '就绪', degraded: '降级', starting: '启动中', unready: '未就绪', unknown: '未知' },
+    empty: '目录为空。管理员可通过以下命令添加服务类型：',
+    settings: '版本、规格和参数',
+    parameters: '参数',
+    update: '更新',
+    effects: {
+      create: ['在开发测试区启动一个成员；在其他区域，则在三个数据中心各启动一个成员。', '每个成员的内存、CPU 和卷均计入配额。'],
+      update: ['服务将采用其服务类型的最新脚本。', '成员可能会逐个重启。此后版本不能降低，卷不能缩小。'],
+      restart: ['成员逐个重启，并断开各自的连接。如果只有一个成员，服务在此期间不可用。'],
+    },
+    usage: '如需使用此服务，请在应用的 dujiang.yaml 中添加一行：',
+    variables: '应用随后会获得专属账号和以下环境变量：',
+    prefixed: (prefix: string) => `每个变量另有一份带前缀 ${prefix} 的副本。`,
+    unused: '尚无应用使用此服务。',
+    used: '使用的托管服务',
+    binding: '绑定状态',
+    hasAccount: '账号已创建',
+    awaitsAccount: '等待创建账号',
+    managedBy: (name: string) => `由托管服务 ${name} 管理`,
+    notReplaceable: '只有另外两个成员均已追平时，才能替换成员',
+    loss: '三成员服务在故障时的数据丢失',
+    failure: '故障范围',
+    size: '大小',
+    noBackup: '尚无备份',
+    backupsUnsupported: '此服务类型不支持备份',
+    backupFailed: '最近一次备份或恢复测试失败',
+    beforeRestore: '恢复前的备份',
+    discardCurrent: '当前数据已损坏，不再备份。此次恢复将无法撤销。',
   },
   rollout: {
     singleton: '单例进程',

@@ -1,0 +1,47 @@
+<!-- The backups of a service, newest first, with the buttons that take and restore a backup. -->
+<script lang="ts">
+  import type { Service } from '../../api/generated';
+  import { serverText, t } from '../../i18n/index.svelte';
+  import { readyCondition } from '../../model/cloud';
+  import { formatBytes, formatTime } from '../../model/format';
+  import { idOf } from '../../model/scope';
+  import WorkflowButton from '../cloud/WorkflowButton.svelte';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+  import RestoreServiceDialog from './RestoreServiceDialog.svelte';
+
+  let { service }: { service: Service } = $props();
+
+  const { metadata, status } = $derived(service);
+  const { fields, nav, catalog: text } = $derived(t());
+  const backups = $derived([...(status.backups ?? [])].reverse());
+  const isReady = $derived(readyCondition(status)?.status === 'True');
+</script>
+
+<Section title={nav.backups}>
+  {#snippet aside()}
+    <div class="toolbar">
+      <WorkflowButton type="backup-service" params={{ service: idOf(metadata) }} subject={metadata.name} permission="applications.backup" blocked={!isReady && text.states.unready} />
+    </div>
+  {/snippet}
+  {#if status.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> {serverText(status.backup_failure)}</p>{/if}
+  {#if backups.length > 0}
+    <Table label={nav.backups} columns={[fields.backup, fields.at, { numeric: text.size }, fields.actions]} items={backups} key={({ id }) => id}>
+      {#snippet row(backup)}
+        <th class="nowrap"><code title={backup.id}>{backup.id.slice(0, 8)}</code></th>
+        <td>{formatTime(backup.time)} {#if backup.replaced_at}<span class="tag">{text.beforeRestore}</span>{/if}</td>
+        <td class="number">{formatBytes(backup.bytes)}</td>
+        <td>
+          <!-- A service that is not ready may be locked by an interrupted restore, which only another restore ends. -->
+          <ActionButton label={t().workflows.restore} permission="databases.transfer" blocked={!!metadata.deleted_at && t().resources.terminating}>
+            {#snippet dialog(onclose)}<RestoreServiceDialog service={idOf(metadata)} {backup} {onclose} />{/snippet}
+          </ActionButton>
+        </td>
+      {/snippet}
+    </Table>
+  {:else}
+    <p><StatusLabel tone="warning">{text.noBackup}</StatusLabel></p>
+  {/if}
+</Section>
