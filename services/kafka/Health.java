@@ -1,6 +1,7 @@
 package dujiang;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
+import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
@@ -43,6 +44,7 @@ final class Health {
 
     private KafkaProducer<String, String> producer;
     private volatile String probeError = "no write has completed yet";
+    private volatile boolean hasFullLeader;
     private long metadataOffset = -1;
     private long storedEpoch = -1;
 
@@ -74,6 +76,11 @@ final class Health {
         if (!Files.exists(Volume.COMPLETE) && status().synced()) {
             Volume.write(Volume.COMPLETE, "");
         }
+
+        JsonNode members = Cluster.read().path("members");
+        hasFullLeader = broker.partitions().stream()
+            .map(partition -> partition.state().leader)
+            .anyMatch(leader -> leader != Cluster.INDEX && Volume.FULL.equals(members.path(leader).path("reason").asText()));
     }
 
     /** Writes one message with acks=all. */
@@ -105,6 +112,11 @@ final class Health {
     private String whyNotReady() {
         if (Volume.freeBytes() < Volume.SPACE_TO_SERVE) {
             return Volume.FULL;
+        }
+
+        // A full member refuses applications, but still leads its partitions. Writes to those partitions cannot commit.
+        if (hasFullLeader) {
+            return "Another member's volume is full; give the service a larger volume.";
         }
 
         if (!metadataCommit.within(ELECTION_ALLOWANCE)) {

@@ -25,7 +25,7 @@ use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};
 use jiff::{SignedDuration, Timestamp};
 
-/// How long a rolling update waits while no member can commit, before it also restarts the members that are not ready.
+/// How long a rolling update waits for lagging members, before it also restarts the members that cannot commit.
 const STALL_MIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// What one host last reported about an application's instances, and whether the host's gateway has the current routing
@@ -353,7 +353,7 @@ impl Rollout<'_> {
     /// reason for the application's condition, or `None` if all reporting members run the revision and have caught up.
     ///
     /// A member stops only while all others have caught up, unless stopping the member cannot make matters worse: the
-    /// cluster has never started, the member has crashed, or no member has served for a while, as with full volumes.
+    /// cluster has never started, the member has crashed, or the member has not served for a while, as with a full volume.
     fn replace_members(
         &self,
         states: &mut BTreeMap<DcId, DataCenterInstances>,
@@ -384,17 +384,20 @@ impl Rollout<'_> {
             .members
             .as_ref()
             .is_some_and(|set| set.is_initialized);
-        let is_stalled = !states.keys().any(can_commit)
-            && self
-                .previous
-                .is_some_and(|condition| condition.since + STALL_MIN < self.now);
+        let has_waited = self
+            .previous
+            .is_some_and(|condition| condition.since + STALL_MIN < self.now);
+        let updated_can_commit = states
+            .iter()
+            .all(|(dc, state)| state.serving.revision != self.revision || can_commit(dc));
+        let is_stalled = has_waited && (updated_can_commit || !states.keys().any(can_commit));
         let may_stop = |dc: &DcId| {
             let has_crashed =
                 report(dc).is_some_and(|report| report.failure.is_some()) && !can_commit(dc);
             is_new
                 || has_crashed
                 || lagging_other(dc).is_none()
-                || is_stalled && health(dc).is_some()
+                || is_stalled && health(dc).is_some() && !can_commit(dc)
         };
 
         let outdated = || {

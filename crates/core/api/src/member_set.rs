@@ -12,8 +12,6 @@ use dujiang_types::{DcId, HostId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::variables::Variables;
-
 /// The prefix of the keys in an application's `Secret` that the platform writes, and that no client can change.
 pub const RESERVED_SECRET_PREFIX: &str = "dujiang.";
 /// The key of the secret that the members of an application share, and from which the callers' passwords are derived.
@@ -248,9 +246,9 @@ pub struct ServiceBinding {
 pub fn binding_variables(
     user: &str,
     bindings: &BTreeMap<String, ServiceBinding>,
-    secrets: &Variables,
-) -> Variables {
-    let mut variables = Variables::new();
+    secrets: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::new();
     for (name, binding) in bindings.iter().rev() {
         let prefix = format!("SERVICE_{}", name.to_uppercase().replace('-', "_"));
         let host = binding.routes.service_address().to_string();
@@ -334,7 +332,10 @@ pub enum MemberConfiguration {
 
 impl MemberConfiguration {
     /// The outcome that proves that these callers have accounts, and that these parameters are in force.
-    pub fn applied(callers: &BTreeMap<String, String>, parameters: &Variables) -> Self {
+    pub fn applied(
+        callers: &BTreeMap<String, String>,
+        parameters: &BTreeMap<String, String>,
+    ) -> Self {
         use sha2::{Digest as _, Sha256};
 
         let digest = Sha256::digest(serde_json::json!([callers, parameters]).to_string());

@@ -130,10 +130,7 @@ fn check_survivor(selection: &Selection) -> ApiResult<()> {
             survivor.reason()
         )));
     }
-    match selection
-        .others()
-        .find(|(_, other)| other.has_data())
-    {
+    match selection.others().find(|(_, other)| other.has_data()) {
         Some((_, other)) => Err(rejected(format!(
             "{} also has data, which a recovery would discard; wait for the two members, or stop its host",
             other.name

@@ -67,6 +67,19 @@ impl Selection {
             ));
         }
 
+        // A member that a rolling update has just told to stop still looks healthy in its last report.
+        let is_restarting = |other: &ObservedMember| {
+            let sets = self.application.status.instances_in(&other.placement.dc);
+            let report = other.instance.as_ref();
+            report.is_some_and(|report| report.revision != sets.serving.revision)
+        };
+        if let Some((_, other)) = self.others().find(|(_, other)| is_restarting(other)) {
+            return Err(rejected(format!(
+                "{} is restarting; wait until the update has finished",
+                other.name
+            )));
+        }
+
         match self.others().find(|(_, other)| !other.is_synced()) {
             Some((_, other)) => Err(rejected(format!(
                 "the other members must have caught up first; {}: {}",

@@ -6,11 +6,13 @@ use std::time::Duration;
 use std::{env, fs};
 
 use dujiang_drill::Scenario;
+use dujiang_harness::host_model::conformance::Suite;
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, Networks, exclusive_lock};
+use dujiang_types::scope::Scope;
 use serde_json::json;
 
-use super::alerts::{NEED_STORAGE, NEED_VOLUME, assert_fixtures_match};
-use super::support::{cluster, dc, drill};
+use super::alerts::{NEED_SERVICE, NEED_STORAGE, NEED_VOLUME, assert_fixtures_match};
+use super::support::{cluster, dc, drill, unit};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PYTHON: &str = "/usr/bin/python3";
@@ -191,17 +193,27 @@ async fn shared_volume_is_visible_everywhere_and_restored() {
 }
 
 /// Runs phases of `services.py` on a new service of an engine.
-async fn run_service_phases(engine: &str, phases: &[&str]) {
+async fn run_service_phases(engine: &str, phases: &[&str]) -> Cluster {
     let cluster = empty_platform().await;
     run(python(&cluster, "services.py")
         .args([engine, "deploy"])
         .args(phases));
+
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_is_maintained_and_restored() {
-    run_service_phases("mariadb", &["redeploy", "move", "restore", "full"]).await;
+    let cluster = run_service_phases("mariadb", &["redeploy", "restore", "full"]).await;
+
+    let scope: Scope = "suite/runtime/dev".parse().unwrap();
+    let hosts = Suite {
+        operator: &cluster.control().unwrap(),
+        unit: unit(1),
+    };
+    Box::pin(hosts.check_service(&scope.id_of("orders-db").parse().unwrap())).await;
+    assert_fixtures_match(&cluster, NEED_SERVICE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
