@@ -72,7 +72,7 @@ def deploy(platform, engine, *settings):
 
     project = platform.directory / CLIENT
     project.mkdir()
-    spec = {"name": CLIENT, "processes": {"idle": "sleep infinity"}, "cpu_millis": 1000, "memory_mib": 256}
+    spec = {"name": CLIENT, "processes": {"idle": {"command": "sleep infinity"}}, "cpu_millis": 1000, "memory_mib": 256}
     (project / "dujiang.yaml").write_text(json.dumps(spec | {"data_centers": [DATA_CENTER], "uses": {SERVICE: engine}}))
     platform.run("app", "deploy", CLIENT, "--scope", ENVIRONMENT)
     return find_instance(platform, CLIENT, DATA_CENTER)

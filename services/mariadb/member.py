@@ -45,7 +45,9 @@ def run(main):
     try:
         main()
     except (Refusal, pymysql.MySQLError, OSError) as error:
-        log(" ".join(str(error).split()))
+        is_server_error = isinstance(error, pymysql.MySQLError) and len(error.args) == 2
+        message = "MariaDB reports error {}: {}".format(*error.args) if is_server_error else str(error)
+        log(" ".join(message.split()))
         sys.exit(1)
 
 

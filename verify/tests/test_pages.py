@@ -8,7 +8,7 @@ from verify.sources import Snapshot
 
 from .repository import ROOT, RepositoryTest, command_part
 
-COMMANDS = ["bench/failover", "bench/move", "lab/drills", "lab/random-faults", "lab/soak", "debug", "absent"]
+COMMANDS = ["bench/failover", "bench/move-loaded", "lab/drills", "lab/random-faults", "lab/soak", "debug", "absent"]
 ROWS = '[[part]]\nminutes = 1\nrows = ["full disk", "slow disk", "power cut"]\n'
 SPLIT_ROWS = '[[part]]\nminutes = 1\nrows = ["hostile tenant"]\npart_per_cell = true\n'
 
@@ -37,7 +37,7 @@ class AllPages(RepositoryTest):
             record.add(name, profile, Result(outcome, **origin | details))
 
         add("bench/failover", PASSED, **benchmark_report())
-        add("bench/move", FAILED, reason="timed out", **benchmark_report())
+        add("bench/move-loaded", FAILED, reason="timed out", **benchmark_report())
         add("lab/drills", PASSED, measurements={"move": "0.4 s"}, notes=["two rounds"])
         add("lab/random-faults", PASSED, fingerprint="of earlier sources")
         add("lab/soak", FAILED, reason="exit status 1")
@@ -58,7 +58,7 @@ class AllPages(RepositoryTest):
             pages.VERIFICATION,
             "is **incomplete**: 4 of 15 parts passed, 3 failed, and 8 have not run",
             "| `bench/failover` |  | passed | 0123abcd, release, 2026-01-02 |",
-            "| `bench/move` |  | **failed** |",
+            "| `bench/move-loaded` |  | **failed** |",
             "| `lab/random-faults` |  | not run; passed on earlier sources |",
             "| `debug` |  | not run; passed on a debug build |",
             "| needs root |",
@@ -81,10 +81,10 @@ class AllPages(RepositoryTest):
 
     def test_only_a_passed_benchmark_is_published(self):
         for page in measurements.PAGES:
-            self.assert_has(page, "bench/failover ours -->3.00<", "bench/failover ratio -->0.150<", "bench/move ours --><")
+            self.assert_has(page, "bench/failover ours -->3.00<", "bench/failover ratio -->0.150<", "bench/move-loaded ours --><")
         self.assert_has("README.md", "bench/failover verdict -->met<")
         self.assert_has("README.zh.md", "bench/failover verdict_zh -->达成<")
-        self.assert_has(pages.VERIFICATION, "**Not verified.** README.md: bench/move has not recorded")
+        self.assert_has(pages.VERIFICATION, "**Not verified.** README.md: bench/move-loaded has not recorded")
         self.assertNotIn("bench/failover has not recorded", self.read(pages.VERIFICATION))
 
 

@@ -1,7 +1,7 @@
 //! The life of a tenant's bucket, with fake hosts.
 
 use dujiang_api::ConditionStatus::{self, False, True};
-use dujiang_api::bucket::{Bucket, BucketSpec, storage_uid};
+use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, storage_uid};
 use dujiang_api::object_store::OBJECT_STORE;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_control_core::cache::ResourceCache;
@@ -146,7 +146,7 @@ fn bucket(cache: &ResourceCache) -> Bucket {
     cache.list::<BucketSpec>().next().unwrap().clone()
 }
 
-/// Requests and approves a restore to the last backup, and waits until its operation and its cleanup have ended.
+/// Requests and approves a restore to the last backup, and waits until its operation has ended and its discarded copy is erased.
 async fn restore(server: &TestServer, hosts: &FakeHosts) -> Operation {
     let request =
         json!({"type": "restore-application", "params": {"application": id("emei/web/dev/web")}});
@@ -170,8 +170,9 @@ async fn restore(server: &TestServer, hosts: &FakeHosts) -> Operation {
     };
     hosts
         .until(server, "restored", &|cache| {
+            let copies = bucket(cache).status.inactive_copies;
             last(cache).status.state.is_finished()
-                && bucket(cache).status.inactive_copies.is_empty()
+                && copies.values().all(|phase| *phase == BucketPhase::Active)
         })
         .await;
     last(&server.app().unguarded_snapshot())
@@ -228,4 +229,30 @@ async fn only_an_intact_backup_replaces_the_bucket() {
     let assignment = hosts.assignment("a").await;
     let assigned = &assignment.object_stores[OBJECT_STORE].buckets;
     assert!(assigned.keys().eq([storage_uid(&restored)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn next_backup_saves_the_objects_that_a_restore_could_not_archive() {
+    let (server, hosts) = start().await;
+    let repository = tempfile::tempdir().unwrap();
+    fake_hosts::add_repository(&server, repository.path()).await;
+    let current = || bucket(&server.app().unguarded_snapshot());
+    let original = current().metadata.uid;
+    let params = json!({"application": current().id()});
+    hosts.run(&server, "backup-volume", params.clone()).await;
+
+    let another = "another backup".to_owned();
+    hosts.world.state().damaged_file_backups.insert(another);
+    restore(&server, &hosts).await;
+    assert!(current().status.inactive_copies.keys().eq([&original]));
+
+    hosts.world.state().damaged_file_backups.clear();
+    hosts.run(&server, "backup-volume", params).await;
+    let status = current().status;
+    let [_, replaced, newest] = status.backups.as_slice() else {
+        panic!("{status:?}");
+    };
+    assert_eq!(replaced.id, original);
+    assert!(replaced.replaced_at.is_some() && newest.replaced_at.is_none());
 }

@@ -220,10 +220,12 @@ pub(crate) fn check_key(key: &str) -> Result<(), Error> {
     if can_escape(key)
         || key.contains('\\')
         || key.contains(char::is_control)
+        // XML cannot contain these two characters, so clients could not read any listing with the key.
+        || key.contains(['\u{fffe}', '\u{ffff}'])
         || segments.iter().any(is_reserved)
     {
         return Err(Error::Invalid(
-            "a key must not contain a backslash, a control character, or a path segment that is empty, `.`, `..`, `.uploads` or `*.versions`",
+            "a key must not contain a backslash, a control character, U+FFFE, U+FFFF, or a path segment that is empty, `.`, `..`, `.uploads` or `*.versions`",
         ));
     }
     Ok(())
@@ -319,6 +321,7 @@ mod tests {
             ("DELETE /own/a?uploadId=x/../../../other", "InvalidArgument"),
             ("DELETE /own//", "InvalidArgument"),
             ("PUT /own/a/.uploads/b", "InvalidArgument"),
+            ("PUT /own/a%EF%BF%BF", "InvalidArgument"),
             ("DELETE /own", "NotImplemented"),
             ("PUT /own?policy", "NotImplemented"),
             ("PUT /own/a?acl", "NotImplemented"),

@@ -35,6 +35,10 @@ pub(super) fn storage_report(assignment: &StorageAssignment) -> StorageReport {
 /// The result of a volume's task. A backup is named after the bucket that it has read.
 pub(super) fn run_volume_task(task: &VolumeTask, world: &WorldState) -> Result<Value, TaskError> {
     match &task.action {
+        // After each backup, restic reads the whole repository.
+        VolumeAction::BackUp if !world.damaged_file_backups.is_empty() => {
+            Err("restic check failed".into())
+        }
         VolumeAction::BackUp => Ok(json!(FileBackup {
             id: task.bucket_uid.clone(),
             time: world.now(),

@@ -14,6 +14,7 @@ use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Work
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
 
+use super::restore::archive;
 use super::task::{self, COPY_TIMEOUT_S, Outcome};
 use crate::file_backups::{BACKUPS_MAX, repository, retention};
 
@@ -138,14 +139,30 @@ async fn back_up<K: BucketBacked>(
         return Ok(Progress::Done);
     };
 
+    // A restore leaves the copy that it has replaced active if the backup of that copy fails.
+    let mut copies = files.status.inactive_copies.iter();
+    if let Some((uid, _)) = copies.find(|(_, phase)| **phase == BucketPhase::Active) {
+        let uid = uid.clone();
+        return archive(ctx, files, uid, operation).await;
+    }
+
     let cluster = &ctx.cluster.clone();
     let uid = storage_uid(&files);
-    let backup = match task::poll(cluster, operation, &files, uid, VolumeAction::BackUp).await? {
+    let mut backup = match task::poll(cluster, operation, &files, uid, VolumeAction::BackUp).await?
+    {
         Outcome::Running => return Ok(Progress::Waiting),
         Outcome::Done(backup) => backup.ok_or_else(|| {
             rejected("the object store has lost the volume; run `dujiang app restore`")
         })?,
     };
+
+    // The bucket's backup gets the time of the volume's backup, so that a restore to that time selects both.
+    let last = files.status.backups.last();
+    if let Some(of_volume) = &state.backup
+        && last.is_none_or(|last| last.time < of_volume.time)
+    {
+        backup.time = of_volume.time;
+    }
 
     let oldest = cluster.now() - retention(repository(cluster)?.schedule);
     let backups = &mut files.status.backups;

@@ -169,7 +169,7 @@ pub(crate) async fn run<K: BucketBacked>(
         VolumeStep::Switch if is_switched => {
             return await_writers(&ctx.cluster, params, &files, operation).await;
         }
-        VolumeStep::Archive if is_switched => return archive(ctx, files, operation).await,
+        VolumeStep::Archive if is_switched => return archive_replaced(ctx, files, operation).await,
         _ => return Ok(Progress::Done),
     };
 
@@ -282,33 +282,45 @@ async fn await_writers<K: BucketBacked>(
     Ok(Progress::Done)
 }
 
-/// Backs up the replaced copy, and then has the copy erased.
-async fn archive<K: BucketBacked>(
+/// Archives the copy that this restore has replaced. A failure is only a warning, because the restore has taken effect.
+async fn archive_replaced<K: BucketBacked>(
     ctx: &mut Context,
-    mut files: Object<K>,
+    files: Object<K>,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let Some(uid) = files.status.replaced_copy.clone() else {
         return Ok(Progress::Done);
     };
 
-    let now = ctx.cluster.now();
-    let backup = match task::poll(&ctx.cluster, operation, &files, &uid, VolumeAction::BackUp).await
-    {
-        Ok(Outcome::Running) => return Ok(Progress::Waiting),
-        Ok(Outcome::Done(backup)) => backup,
-        Err(error) if error.0.status >= 500 => return Err(error),
-        Err(error) => {
+    match archive(ctx, files, uid, operation).await {
+        Err(error) if error.0.status < 500 => {
             let reason = format!(
-                "the replaced files stay in the object store, because their backup failed: {}",
+                "the replaced files stay in the object store until `dujiang app backup` succeeds, because their backup failed: {}",
                 error.0.detail
             );
-            operation.status.log("warning", reason, now);
-            return Ok(Progress::Done);
+            operation.status.log("warning", reason, ctx.cluster.now());
+            Ok(Progress::Done)
         }
+        result => result,
+    }
+}
+
+/// Backs up the replaced copy `uid`, and then has the copy erased. The step keeps waiting, so that the change is committed.
+pub(super) async fn archive<K: BucketBacked>(
+    ctx: &mut Context,
+    mut files: Object<K>,
+    uid: String,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let now = ctx.cluster.now();
+    let Outcome::Done(backup) =
+        task::poll(&ctx.cluster, operation, &files, &uid, VolumeAction::BackUp).await?
+    else {
+        return Ok(Progress::Waiting);
     };
 
-    // The backup stands for the time in which the application was closed, to which a second restore can return.
+    // The backup stands for the time in which the application was closed, to which a second restore can return. If a
+    // later backup operation archives the copy, the backup has the present time instead.
     let time_of = |name: &str| {
         operation
             .status
@@ -331,7 +343,7 @@ async fn archive<K: BucketBacked>(
     operation.status.log("archived", reason, now);
 
     files.status.backups.extend(backup);
-    files.status.replaced_copy = None;
+    files.status.replaced_copy.take_if(|copy| *copy == uid);
     files
         .status
         .inactive_copies

@@ -115,8 +115,15 @@ impl Restic {
         ])?;
         let input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let (written, output) = tokio::join!(write(input), finish("backup", child));
+        let output = match (output, &written) {
+            // restic also fails if its source has failed before the first byte, but does not know the cause.
+            (Err(_), Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
+                return Err(io::Error::other(format!("cannot read the data: {error}")));
+            }
+            (output, _) => output?,
+        };
         let Summary { snapshot_id } =
-            serde_json::from_str(output?.lines().last().unwrap_or_default())?;
+            serde_json::from_str(output.lines().last().unwrap_or_default())?;
 
         // restic takes a truncated input for a complete one. Without `--read-data`, a damaged pack passes the check.
         let verified = match written {

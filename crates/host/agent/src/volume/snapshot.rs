@@ -77,6 +77,10 @@ impl<'a> Snapshot<'a> {
 
         if is_requested && (is_preserved || state == self.state) {
             Ok(())
+        } else if is_requested && state.writer == self.state.writer && !self.is_acknowledged() {
+            Err(io::Error::other(
+                "the volume's writer was too slow to prepare the snapshot; start another backup",
+            ))
         } else {
             Err(io::Error::other(
                 "the volume was mounted again during the backup; start another backup",

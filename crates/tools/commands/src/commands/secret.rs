@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
+use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
 use dujiang_api::settings::SecretSpec;
 use dujiang_types::Failure;
 
@@ -51,6 +52,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ),
         Command::Unset(target) => (target, None),
     };
+    // The server ignores a change of such a key, so that a client can write back a secret that it has read.
+    if key.starts_with(RESERVED_SECRET_PREFIX) {
+        return Err(
+            Failure::rejected(format!("the platform manages the secret {key}")).hint(format!(
+                "choose a name that does not start with `{RESERVED_SECRET_PREFIX}`"
+            )),
+        );
+    }
     if value.is_some() {
         context.block_on(edit::ensure_application(&context.client()?, application))?;
     }

@@ -23,7 +23,8 @@ const POSITION_CHARS_MAX: usize = 200;
 
 /// Keeps the member's health current. Returns when the server has not responded for too long.
 pub(super) async fn monitor(member: &Member) -> io::Error {
-    let mut deadline = Instant::now() + member.start_timeout;
+    let mut responded_at = Instant::now();
+    let mut has_responded = false;
     loop {
         let started = Instant::now();
         let output = member
@@ -38,7 +39,8 @@ pub(super) async fn monitor(member: &Member) -> io::Error {
                     health.reason = shortage;
                 }
 
-                deadline = Instant::now() + SILENCE_MAX;
+                responded_at = Instant::now();
+                has_responded = true;
                 *lock(&member.silence) = None;
                 member
                     .state
@@ -46,8 +48,14 @@ pub(super) async fn monitor(member: &Member) -> io::Error {
             }
             Err(error) => {
                 let reason = format!("the server does not respond: {error}");
+                let limit = if has_responded && !are_all_peers_unready(member) {
+                    SILENCE_MAX
+                } else {
+                    SILENCE_MAX.max(member.start_timeout)
+                };
+
                 // A run that began before the deadline may have failed only because the whole machine was paused.
-                if started > deadline {
+                if started > responded_at + limit {
                     return io::Error::other(reason);
                 }
                 *lock(&member.silence) = Some(reason);
@@ -56,6 +64,16 @@ pub(super) async fn monitor(member: &Member) -> io::Error {
 
         sleep_until(started + INTERVAL).await;
     }
+}
+
+/// Whether the member has peers, and none of them is ready. The members then probably share a cause, such as overloaded
+/// hosts, and a restart would only interrupt their recovery.
+fn are_all_peers_unready(member: &Member) -> bool {
+    let mut heartbeats = member.peers.heartbeats().borrow().clone();
+    heartbeats.remove(member.id.index);
+
+    let mut healths = heartbeats.iter().flatten().flat_map(|peer| &peer.health);
+    !heartbeats.is_empty() && !healths.any(|health| health.ready)
 }
 
 /// Parses the output of a `status` script. Empty output means a ready member.

@@ -1,5 +1,6 @@
 //! `dujiang service create` and `update`: write a service's spec, and wait until its members run that spec.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
@@ -57,12 +58,18 @@ impl Settings {
         data_centers: &[DcId],
         options: &FollowOptions,
     ) -> Result<(), Failure> {
+        let distinct: BTreeSet<DcId> = data_centers.iter().cloned().collect();
+        if distinct.len() < data_centers.len() {
+            return Err(Failure::rejected("a data center can have only one member")
+                .hint("name each data center once"));
+        }
+
         let response = edit(client, name.as_str(), |old| match old {
             Some(_) => Err(Failure::rejected(format!("services/{name} exists"))
                 .hint("use `dujiang service update`")),
             None => Ok(self.apply_to(ServiceSpec {
                 class: class.to_owned(),
-                data_centers: data_centers.iter().cloned().collect(),
+                data_centers: distinct.clone(),
                 ..ServiceSpec::default()
             })),
         });
