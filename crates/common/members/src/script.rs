@@ -36,12 +36,25 @@ pub async fn run_script(
         frames::end(&mut writer).await
     };
     let receive = async {
-        let bytes = frames::receive(&mut reader, output).await?;
-        match read_message::<ScriptResult>(&mut reader).await?.failure {
+        let bytes = frames::receive(&mut reader, output)
+            .await
+            .map_err(explain)?;
+        let result: ScriptResult = read_message(&mut reader).await.map_err(explain)?;
+        match result.failure {
             Some(failure) => Err(io::Error::other(failure)),
             None => Ok(bytes),
         }
     };
 
     tokio::try_join!(receive, send).map(|(bytes, ())| bytes)
+}
+
+/// Replaces the error of a connection that has ended early by its usual cause.
+fn explain(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => io::Error::other(
+            "the member stopped during the operation; check `dujiang service status`, and start the operation again",
+        ),
+        _ => error,
+    }
 }

@@ -80,6 +80,12 @@ impl Workflow for BackupVolumeWorkflow {
     ) -> ApiResult<Progress> {
         match step {
             BackupStep::BackUp => {
+                // Replaced copies come first, so that the new backups are the latest ones of both resources.
+                if archive_replaced::<ReplicatedVolumeSpec>(ctx, params, operation).await?
+                    || archive_replaced::<BucketSpec>(ctx, params, operation).await?
+                {
+                    return Ok(Progress::Waiting);
+                }
                 back_up::<ReplicatedVolumeSpec>(ctx, params, operation, state).await
             }
             BackupStep::Expire => {
@@ -129,6 +135,25 @@ async fn admit<K: BucketBacked>(ctx: &Context, params: &BackupVolume) -> ApiResu
     Ok(Some(task::summary(&files)))
 }
 
+/// Advances the backup of a copy that a restore has replaced, but has failed to archive. Returns whether there is such a
+/// copy.
+async fn archive_replaced<K: BucketBacked>(
+    ctx: &mut Context,
+    params: &BackupVolume,
+    operation: &mut Operation,
+) -> ApiResult<bool> {
+    let Some(files) = selected::<K>(ctx, params).await? else {
+        return Ok(false);
+    };
+    let mut copies = files.status.inactive_copies.iter();
+    let Some((uid, _)) = copies.find(|(_, phase)| **phase == BucketPhase::Active) else {
+        return Ok(false);
+    };
+
+    let uid = uid.clone();
+    archive(ctx, files, uid, operation).await.map(|_| true)
+}
+
 async fn back_up<K: BucketBacked>(
     ctx: &mut Context,
     params: &BackupVolume,
@@ -138,13 +163,6 @@ async fn back_up<K: BucketBacked>(
     let Some(mut files) = selected::<K>(ctx, params).await? else {
         return Ok(Progress::Done);
     };
-
-    // A restore leaves the copy that it has replaced active if the backup of that copy fails.
-    let mut copies = files.status.inactive_copies.iter();
-    if let Some((uid, _)) = copies.find(|(_, phase)| **phase == BucketPhase::Active) {
-        let uid = uid.clone();
-        return archive(ctx, files, uid, operation).await;
-    }
 
     let cluster = &ctx.cluster.clone();
     let uid = storage_uid(&files);
