@@ -95,7 +95,9 @@ pub(super) async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labe
 async fn assert_exported(cluster: &Cluster, fixtures: Vec<(String, Labels)>) {
     for (name, labels) in fixtures {
         let matchers = labels.iter().map(|(label, value)| {
-            let named = WITH_VALUES.contains(&label.as_str());
+            // The process of a sidecar is named after its application.
+            let named =
+                WITH_VALUES.contains(&label.as_str()) && !name.starts_with("dujiang_sidecar_");
             if named {
                 format!("{label}={value:?}")
             } else {
