@@ -16,13 +16,14 @@ use crate::context::Context;
 
 const MOUNT_PATH: &str = "/shared";
 const ENGINE: &str = "/usr/bin/s3fs";
-/// s3fs insists on an empty directory as its mount point, although the file system is already mounted elsewhere.
+/// s3fs insists on a writable directory as its mount point, although the file system is already mounted elsewhere.
 const UNUSED_MOUNT_POINT: &str = "/dev/shm";
+/// * `nonempty` accepts the unused mount point if the data directory of the platform is below that path.
 /// * With `nomultipart`, a file is one upload, which leaves nothing behind if it fails.
 /// * `nocopyapi` is needed because SeaweedFS cannot copy a folder marker.
 /// * `complement_stat`, `umask` and `uid` open the objects that the S3 API or another host's user ID has written.
 /// * The default of `stat_cache_expire` would hide another instance's changes for 15 minutes.
-const OPTIONS: &str = "use_path_request_style,sigv4,auto_unmount,nomultipart,nocopyapi,complement_stat,umask=0077,stat_cache_expire=1";
+const OPTIONS: &str = "use_path_request_style,sigv4,auto_unmount,nonempty,nomultipart,nocopyapi,complement_stat,umask=0077,stat_cache_expire=1";
 
 /// The process that serves `/shared`. Dropping this value kills the process.
 pub(crate) struct BucketMount(Child);
