@@ -26,7 +26,7 @@ record Applications(Admin admin) {
         Topic.TRANSACTION_STATE_TOPIC_NAME,
         Topic.SHARE_GROUP_STATE_TOPIC_NAME);
 
-    /** A tenant's mistake. The message is meant for the tenant. */
+    /** A validation error in a parameter. The tenant sees the message. */
     static final class InvalidParameter extends Exception {
         InvalidParameter(String parameter, String value, String expected) {
             super("The parameter %s has \"%s\"; write %s".formatted(parameter, value, expected));
