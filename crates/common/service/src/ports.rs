@@ -1,4 +1,4 @@
-//! Reserves ports for servers that are started later, in tests and for temporary etcd members.
+//! Reserves ports for servers that are started later, such as temporary databases and the servers of tests.
 //!
 //! Binding port 0 and closing the socket is racy: the kernel can reassign the port to any outgoing connection. These
 //! ports are below the ephemeral range, and an abstract Unix socket locks each against other processes.
@@ -14,25 +14,43 @@ use socket2::{Domain, Socket, Type};
 /// The ports from which reservations are made. They lie below Linux's default ephemeral range, which starts at 32768.
 const PORTS: Range<u16> = 20_000..32_000;
 
-/// Reserves a port that is unused for TCP and UDP on every IPv4 address, until this process exits.
-pub fn reserve() -> io::Result<u16> {
-    // Starting at different offsets avoids the ports of a process that has just exited.
-    let offset = std::process::id() as usize * 61 % PORTS.len();
-    let mut candidates = PORTS.cycle().skip(offset).take(PORTS.len());
-    candidates
-        .find(|port| lock(*port).is_ok())
-        .ok_or_else(|| io::Error::other(format!("no free port in {PORTS:?}")))
+/// A reserved port, which no other reservation gets until this value is dropped.
+#[derive(Debug)]
+pub struct Reservation {
+    /// The port number.
+    pub port: u16,
+    _lock: UnixDatagram,
 }
 
-fn lock(port: u16) -> io::Result<()> {
+impl Reservation {
+    /// Reserves a port that is unused for TCP and UDP on every IPv4 address. Fails if there is no such port.
+    pub fn new() -> io::Result<Self> {
+        // Starting at different offsets avoids the ports of a process that has just exited.
+        let offset = std::process::id() as usize * 61 % PORTS.len();
+        let mut candidates = PORTS.cycle().skip(offset).take(PORTS.len());
+        candidates
+            .find_map(|port| lock(port).ok())
+            .ok_or_else(|| io::Error::other(format!("no free port in {PORTS:?}")))
+    }
+}
+
+/// Reserves a port as [`Reservation::new`] does, until this process exits.
+pub fn reserve() -> io::Result<u16> {
+    let reservation = Reservation::new()?;
+    let port = reservation.port;
+
+    // The kernel releases the lock when the process exits.
+    std::mem::forget(reservation);
+    Ok(port)
+}
+
+fn lock(port: u16) -> io::Result<Reservation> {
     let lock = UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!(
         "dujiang-port-{port}"
     ))?)?;
     check_unused(port)?;
 
-    // The kernel releases the name when the process exits.
-    std::mem::forget(lock);
-    Ok(())
+    Ok(Reservation { port, _lock: lock })
 }
 
 /// Fails if a TCP or UDP socket uses `port`.

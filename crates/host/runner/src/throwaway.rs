@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -32,11 +32,10 @@ pub(crate) struct Throwaway<'a, F> {
     pub(crate) env: BTreeMap<&'static str, String>,
 }
 
+/// Reserves a port until this process exits, which happens at the end of its build.
 fn free_port() -> Result<String, RunError> {
-    let address =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-    address
-        .map(|address| address.port().to_string())
+    dujiang_service::ports::reserve()
+        .map(|port| port.to_string())
         .map_err(|error| RunError::NoFreePort { error })
 }
 

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use dujiang_api::unit::Activation;
 use dujiang_database::command::CopyEndpoint;
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
 use dujiang_service::files;
+use dujiang_service::ports::Reservation;
 use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
@@ -38,15 +39,16 @@ pub struct CopyServer {
     pub(super) recovered_until: Timestamp,
     pub(super) is_writable: bool,
     pub(super) replica: Replica,
+    _port: Reservation,
 }
 
 impl CopyServer {
     /// Prepares a server for the database copy `name` on a free port, with the binaries that the copy's data needs, but
     /// does not start it. Stops any server that still runs on that copy.
     pub(super) async fn new(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
-        let free =
-            TcpListener::bind((owner.address.ip(), 0)).and_then(|listener| listener.local_addr());
-        let address = free.map_err(file_error("allocate a port for", Path::new(name)))?;
+        let reservation =
+            Reservation::new().map_err(file_error("allocate a port for", Path::new(name)))?;
+        let address = SocketAddr::new(owner.address.ip(), reservation.port);
         let settings = copy_settings(owner, name)?;
         let installation = owner.installation.matching(None, &settings.dir).await?;
         let replica = Replica::open(Settings {
@@ -62,6 +64,7 @@ impl CopyServer {
             recovered_until: Timestamp::UNIX_EPOCH,
             is_writable: false,
             replica,
+            _port: reservation,
         })
     }
 
