@@ -158,7 +158,7 @@ pub async fn works_alone(cluster: &Cluster, caller: &Caller) -> ApiResult<bool> 
 /// Whether four-eyes approval is possible: an activated user has the approver role for the whole platform, and is not
 /// the only possible requester among `caller` and the administrators. Outside production, a user who has every platform
 /// role does not count as an approver.
-async fn has_approver(cluster: &Cluster, caller: &str) -> ApiResult<bool> {
+pub async fn has_approver(cluster: &Cluster, caller: &str) -> ApiResult<bool> {
     let listing = cluster.store().list(users::PREFIX).await?;
     let production = cluster.unguarded_snapshot().settings().production;
     let mut requesters = BTreeSet::from([caller]);

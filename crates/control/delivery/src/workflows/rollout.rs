@@ -23,13 +23,13 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::{RELEASE, START_TIMEOUT_S_MAX};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_applications::commands;
-use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::{Caller, names_service_account};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Lock, LockQueue, Workflow, require_person, wait,
 };
+use dujiang_control_core::{Cluster, approval};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED};
 use dujiang_release::pipeline::is_implicit;
@@ -455,6 +455,15 @@ fn preparatory_spec(
     (spec != existing.spec).then_some(spec)
 }
 
+/// Whether nobody has approved the rollout, although its requester does not work alone. An automatic promotion has not
+/// passed `admit`. Another rollout may have passed `admit` while the application still published the port.
+async fn lacks_approval(cluster: &Cluster, operation: &Operation) -> ApiResult<bool> {
+    let requester = &operation.spec.requested_by;
+
+    Ok(operation.status.approval.is_none()
+        && (requester == "controller" || approval::has_approver(cluster, requester).await?))
+}
+
 /// Runs a rollout's step `check`: verifies the release and repeats the checks of the request, since time may have
 /// passed. Also creates the application, or enables its database and cache, if the release needs that, and records
 /// which release is being replaced.
@@ -479,8 +488,7 @@ async fn check(
 
     let (plan, findings) = Plan::checked(cluster, records, mode).await?;
 
-    // An automatic promotion has not passed `admit`, so nobody was asked for approval.
-    if operation.spec.requested_by == "controller" && records.adds_published_port(&plan) {
+    if records.adds_published_port(&plan) && lacks_approval(cluster, operation).await? {
         return Err(rejected(
             "the release publishes a port, which needs approval; promote the release manually",
         ));
