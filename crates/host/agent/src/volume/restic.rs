@@ -24,8 +24,11 @@ struct Summary {
 }
 
 /// The restic repository of one volume and one version of the platform secret.
+#[derive(Clone)]
 pub(crate) struct Restic {
     env: BTreeMap<&'static str, String>,
+    /// Where the repository is after an operator has set it aside as damaged.
+    damaged_location: String,
     ca_file: Option<PathBuf>,
     /// The name of the only file in a snapshot.
     pub(crate) file: &'static str,
@@ -83,6 +86,7 @@ impl Restic {
         }
 
         Ok(Self {
+            damaged_location: env["RESTIC_REPOSITORY"].replace(uid, &format!("{uid}.damaged")),
             env,
             ca_file: repository.s3.as_ref().and_then(|s3| s3.ca_file.clone()),
             file: IMAGE_FILE,
@@ -143,12 +147,29 @@ impl Restic {
         id: &str,
         read: impl FnOnce(ChildStdout) -> F,
     ) -> io::Result<()> {
-        let mut child = self.spawn(&["dump", "--no-lock", "--quiet", id, self.file])?;
+        let source = self.locate(id).await;
+        let mut child = source.spawn(&["dump", "--no-lock", "--quiet", id, self.file])?;
         let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
 
         match tokio::join!(read(output), finish("dump", child)) {
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
             (read, finished) => finished.and(read),
+        }
+    }
+
+    /// The repository from which to read the snapshot `id`. Most snapshots of a damaged repository are still intact, and
+    /// remain in the list of backups.
+    async fn locate(&self, id: &str) -> Self {
+        let show = ["cat", "snapshot", id, "--no-lock"];
+        let mut damaged = self.clone();
+        damaged
+            .env
+            .insert("RESTIC_REPOSITORY", self.damaged_location.clone());
+
+        if damaged.run(&show).await.is_ok() {
+            damaged
+        } else {
+            self.clone()
         }
     }
 
