@@ -51,6 +51,15 @@ impl Controller for Services {
         let application = cache.get::<ApplicationSpec>(id);
 
         let mut service = stored.clone();
+        if stored.metadata.deleted_at.is_none() && !is_derived(stored, application) {
+            // After an undeletion or a refusal by the quota, the class may have changed since the spec was written.
+            service.spec.class_generation = Some(class.metadata.generation);
+            if service.spec != stored.spec {
+                cluster.save(service).await?;
+                return Ok(Action::RequeueAfter(CHECK_INTERVAL));
+            }
+        }
+
         let action = if stored.metadata.deleted_at.is_some() {
             suspend(cluster, application).await?;
             service.status = stopped(stored, cluster);
@@ -86,6 +95,14 @@ async fn suspend(cluster: &Cluster, application: Option<&Application>) -> ApiRes
     cluster.save(application).await.map(drop)
 }
 
+/// Whether `application` is running, and was derived from the service's current generation.
+fn is_derived(service: &Service, application: Option<&Application>) -> bool {
+    application.is_some_and(|application| {
+        application.is_active()
+            && application.spec.service_generation == Some(service.metadata.generation)
+    })
+}
+
 /// Writes the application and the parameters of the service's current generation. Both pass admission, so that the
 /// quota and the standards apply.
 async fn derive(
@@ -104,10 +121,7 @@ async fn derive(
         .await
     };
 
-    let is_current = application.is_some_and(|application| {
-        application.is_active() && application.spec.service_generation == Some(generation)
-    });
-    if !is_current {
+    if !is_derived(service, application) {
         put(
             ApplicationSpec::PLURAL,
             service.spec.application(generation, class),
