@@ -14,7 +14,7 @@ EXAMPLES = --deploy examples/mobile $(if $(filter 0,$(DEMO)),,--demo examples/de
 BUDGET ?=
 PARTS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools lab platform)
+RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli launcher bank bank-tools lab platform)
 
 .PHONY: help up down build release release-tools package provider test test-engines verify guide docs pictures reference drill lint clean
 
@@ -49,7 +49,7 @@ build: ## build the binaries and the console for local use; installs missing pac
 release: ## build optimized binaries
 	@scripts/install-deps up
 	@scripts/build-console
-	$(RELEASE) --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
+	$(RELEASE) --bin dujiang --bin dujiang-launcher --bin dujiang-bank --bin dujiang-bank-tools
 
 # Adds the fault injector and the other programs that `make verify` runs.
 release-tools: release

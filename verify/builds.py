@@ -9,7 +9,7 @@ from .record import RELEASE
 from .sources import digest
 
 # The programs of a platform, the fault injector, and the stand-in for the next release.
-PROGRAMS = ["dujiang", "dujiang-bank", "dujiang-bank-tools", "dujiang-lists", "chaos", "examples/dujiang-next"]
+PROGRAMS = ["dujiang", "dujiang-launcher", "dujiang-bank", "dujiang-bank-tools", "dujiang-lists", "chaos", "examples/dujiang-next"]
 # scripts/install-deps links these engines into the build directory, because agents prefer a program beside their own.
 LINKED_ENGINES = ["prometheus", "weed"]
 

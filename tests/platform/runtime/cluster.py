@@ -143,6 +143,26 @@ def frozen(pid):
             os.kill(pid, signal.SIGCONT)
 
 
+def processes_of(dc, accept=lambda _: True):
+    """The platform's processes in a data center. Sandboxed programs have no such variable."""
+    marker = f"DUJIANG_DC={dc}"
+    return find_processes(
+        lambda directory, arguments: accept(arguments)
+        and marker in (text := (directory / "environ").read_text(errors="replace")).split("\0")
+        and str(DATA) in text
+    )
+
+
+@contextlib.contextmanager
+def frozen_all(processes):
+    assert processes
+    with contextlib.ExitStack() as stack:
+        for directory in processes:
+            with contextlib.suppress(ProcessLookupError):
+                stack.enter_context(frozen(int(directory.name)))
+        yield
+
+
 @contextlib.contextmanager
 def powered_off(*data_centers):
     """The supervisor kills the processes of a data center while its marker exists. Pods are not among them."""

@@ -21,10 +21,10 @@ sys.dont_write_bytecode = True
 import cluster
 from applications import WORKSPACE
 from clients import Client
-from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, run, unique, wait_for
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
 from deployments import ROOT, member, replace, report
 from existing import REQUEST_ERRORS
-from stateful import approver, frozen, processes_of
+from stateful import approver
 
 RECOVERY_TIMEOUT = 300
 THINK_TIME = 0.2
@@ -162,7 +162,7 @@ def move(service):
 
 
 def freeze(service):
-    with service.in_use(), frozen(service.servers([service.victim()])):
+    with service.in_use(), frozen_all(service.servers([service.victim()])):
         survive(service)
         service.wait_for_condition("Replicated")
 
@@ -188,7 +188,7 @@ def stall(service):
     dc = service.victim()
     with service.in_use():
         avoid(service, dc)
-        with frozen(processes_of(dc) + service.servers([dc])):
+        with frozen_all(processes_of(dc) + service.servers([dc])):
             survive(service)
         cluster.wait_control()
 

@@ -22,7 +22,7 @@ sys.dont_write_bytecode = True
 import cluster
 from applications import WORKSPACE
 from clients import CA, PORT, Client
-from cluster import DATA, DATA_CENTERS, EXIT_FAILED, dujiang, run, unique, wait_for
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, dujiang, frozen_all, processes_of, run, unique, wait_for
 from deployments import ROOT, member, report
 from existing import REQUEST_ERRORS, print_diagnostics
 
@@ -187,26 +187,6 @@ class Synapse(Program):
         assert {self.call(dc, token, "account/whoami").status for dc in DATA_CENTERS} == {401}
 
 
-def processes_of(dc, accept=lambda _: True):
-    """The platform's processes in a data center. Sandboxed programs have no such variable."""
-    marker = f"DUJIANG_DC={dc}"
-    return cluster.find_processes(
-        lambda directory, arguments: accept(arguments)
-        and marker in (text := (directory / "environ").read_text(errors="replace")).split("\0")
-        and str(DATA) in text
-    )
-
-
-@contextlib.contextmanager
-def frozen(processes):
-    assert processes
-    with contextlib.ExitStack() as stack:
-        for directory in processes:
-            with contextlib.suppress(ProcessLookupError):
-                stack.enter_context(cluster.frozen(int(directory.name)))
-        yield
-
-
 def wait_recovered(program):
     cluster.wait_control()
     cluster.wait_replicated()
@@ -234,7 +214,7 @@ def move(program):
 
 
 def freeze(program):
-    with program.in_use(), frozen(program.processes()):
+    with program.in_use(), frozen_all(program.processes()):
         program.wait_for_writes()
 
 
@@ -242,7 +222,7 @@ def cut_off(program):
     """Without its agent, the host gets no lease, but its program could still reach clients, the database and the files."""
     host = program.singleton()["host"]
     with program.in_use():
-        with frozen(processes_of(host, lambda arguments: arguments[1:2] == ["agent"])):
+        with frozen_all(processes_of(host, lambda arguments: arguments[1:2] == ["agent"])):
             program.wait_for_successor(host)
         wait_recovered(program)
 
@@ -251,7 +231,7 @@ def stall(program):
     """The whole host stops, and continues after the successor has accepted writes."""
     host = program.singleton()["host"]
     with program.in_use():
-        with frozen(processes_of(host) + program.processes()):
+        with frozen_all(processes_of(host) + program.processes()):
             program.wait_for_successor(host)
         wait_recovered(program)
 
@@ -291,7 +271,10 @@ def restore(program):
     assert "restic dump failed" in restore_to(program, moment, EXIT_FAILED)
     assert later in program.verify()
 
+    # The runbook sets a damaged repository aside. Its intact backups must stay restorable.
     pack.write_bytes(intact)
+    repository = pack.parents[3]
+    repository.rename(repository.with_suffix(".damaged"))
     undo_moment = re.search(r"to undo this restore, restore to (\S+)", restore_to(program, moment))[1]
     assert later not in wait_for("the restored repository", program.verify)
 

@@ -7,7 +7,7 @@ It needs a running platform with the data centers chengdu-1, chengdu-2 and guiya
     DUJIANG         the binary
     DUJIANG_DATA    the data directory
     DUJIANG_PREFIX  the first two octets of the data centers' networks
-    IMAGE           optional: an image with sh, /usr/bin/python3, psycopg, redis and grpcio, which selects Kubernetes
+    IMAGE           optional: an image with sh, /usr/bin/python3, psycopg, redis, grpcio and etcd, which selects Kubernetes
 """
 
 import sys
@@ -21,12 +21,14 @@ from contract import Contract
 from delivery import Pipelines, Rollouts, Standards
 from failures import Failures
 from forge import Forge
+from members import Members, Singletons
 from migration import CardDemo, Imports, Waves
 from processes import Processes
 from rotation import Rotation
 from sql_compatibility import Postgres
 
-__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Postgres", "Processes", "Rollouts", "Rotation", "Standards", "Waves"]
+__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Members", "Pipelines", "Postgres", "Processes"]
+__all__ += ["Rollouts", "Rotation", "Singletons", "Standards", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

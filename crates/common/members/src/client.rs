@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::protocol::{Heartbeat, MemberId, Purpose, Request, Tunnel, open, read_message, relay};
+use crate::protocol::{Heartbeat, MemberId, Purpose, Request, Server, Tunnel, read_message, relay};
 
 /// How long a member may send no heartbeat before its connections are closed.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
@@ -148,7 +148,12 @@ impl MemberClient {
         };
 
         let uid = self.routes.borrow().uid.clone();
-        open(&self.connector, address, &uid, request).await
+        let server = Server {
+            address,
+            uid: &uid,
+            host: placement.and_then(|placement| placement.host.as_ref()),
+        };
+        server.open(&self.connector, request).await
     }
 
     /// Relays a member's connection to `port` of another member, whatever that member's health. The engine itself

@@ -11,12 +11,14 @@
 
 mod client;
 pub mod frames;
+mod lease;
 mod protocol;
 mod script;
 
 pub use client::{Destination, MemberClient};
+pub use lease::{LeaseClaim, LeaseGrant};
 pub use protocol::{
-    HEARTBEAT_INTERVAL, Heartbeat, MemberId, Purpose, Reply, Request, Tunnel, open, read_message,
+    HEARTBEAT_INTERVAL, Heartbeat, MemberId, Purpose, Reply, Request, Server, Tunnel, read_message,
     relay, tune, write_message,
 };
 pub use script::{ScriptResult, run_script};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::member_set::{DataScript, MemberHealth};
 use dujiang_pki::Connector;
-use dujiang_types::tolerant;
+use dujiang_types::{HostId, tolerant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use socket2::{SockRef, TcpKeepalive};
@@ -99,34 +99,53 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))
 }
 
-/// Connects to the member at `address`, and sends `request`.
-///
-/// # Errors
-/// If the member does not answer within five seconds, refuses the request, or does not belong to the application with
-/// the UID `uid`. Another application may have taken over the port.
-pub async fn open(
-    connector: &Connector,
-    address: SocketAddr,
-    uid: &str,
-    request: Request,
-) -> io::Result<Tunnel> {
-    let attempt = async {
-        let stream = TcpStream::connect(address).await?;
+/// The sidecar that a client expects at an address.
+#[derive(Debug, Clone, Copy)]
+pub struct Server<'a> {
+    /// Where the sidecar listens.
+    pub address: SocketAddr,
+    /// The UID of the sidecar's application.
+    pub uid: &'a str,
+    /// The sidecar's host, if the client knows that host.
+    pub host: Option<&'a HostId>,
+}
+
+impl Server<'_> {
+    /// Connects under mutual TLS.
+    ///
+    /// # Errors
+    /// If the certificate names another application or host. For example, another Pod may have taken over the address.
+    pub async fn connect(self, connector: &Connector) -> io::Result<Tunnel> {
+        let stream = TcpStream::connect(self.address).await?;
         tune(&stream)?;
 
-        let (mut tunnel, server) = connector.connect_identified(address.ip(), stream).await?;
-        if server.name.uid() != uid {
-            return Err(io::Error::other("another application has the port"));
+        let (tunnel, server) = connector
+            .connect_identified(self.address.ip(), stream)
+            .await?;
+        let is_on_host = self.host.is_none() || self.host == server.name.host();
+        if server.name.uid() != self.uid || !is_on_host {
+            return Err(io::Error::other("another process has the address"));
         }
+        Ok(tunnel)
+    }
 
-        write_message(&mut tunnel, &request).await?;
-        match read_message::<Reply>(&mut tunnel).await?.refusal {
-            Some(refusal) => Err(io::Error::other(refusal)),
-            None => Ok(tunnel),
-        }
-    };
+    /// Connects to a member, and sends `request`.
+    ///
+    /// # Errors
+    /// If [`Self::connect`] fails, or if the member refuses the request or does not answer within five seconds.
+    pub async fn open(self, connector: &Connector, request: Request) -> io::Result<Tunnel> {
+        let attempt = async {
+            let mut tunnel = self.connect(connector).await?;
 
-    timeout(OPEN_TIMEOUT, Box::pin(attempt)).await?
+            write_message(&mut tunnel, &request).await?;
+            match read_message::<Reply>(&mut tunnel).await?.refusal {
+                Some(refusal) => Err(io::Error::other(refusal)),
+                None => Ok(tunnel),
+            }
+        };
+
+        timeout(OPEN_TIMEOUT, Box::pin(attempt)).await?
+    }
 }
 
 /// Copies bytes in both directions until both have ended, or until `revoked` completes.

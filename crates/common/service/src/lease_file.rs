@@ -45,7 +45,7 @@ struct Content {
 /// An open lease file.
 #[derive(Debug)]
 pub struct LeaseFile {
-    file: File,
+    pub(crate) file: File,
     boot_id: String,
 }
 
@@ -85,20 +85,40 @@ impl LeaseFile {
         self.file.write_all_at(&bytes, 0)
     }
 
-    /// Marks `lease` as released unless a process still holds it, and returns whether the lease is released.
-    pub fn try_release(&self, lease: LocalLease) -> io::Result<bool> {
+    /// Marks `lease` as released unless a process still holds it or `is_lent`, and returns whether the lease is released.
+    /// `is_lent` tells whether a Pod has the lease, and never overlaps with [`Self::while_held`].
+    pub fn try_release(
+        &self,
+        lease: LocalLease,
+        is_lent: impl FnOnce() -> bool,
+    ) -> io::Result<bool> {
         match self.file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(false),
             Err(TryLockError::Error(error)) => return Err(error),
         }
 
-        let written = self.write(LocalLease {
+        let released = LocalLease {
             is_released: true,
             ..lease
-        });
+        };
+        let result = if is_lent() {
+            Ok(false)
+        } else {
+            self.write(released).map(|()| true)
+        };
         self.file.unlock()?;
-        written.map(|()| true)
+        result
+    }
+
+    /// Calls `lend` with the lease if the lease is valid. The lease cannot be released during that call.
+    pub fn while_held(&self, lend: impl FnOnce(LocalLease) -> io::Result<()>) -> io::Result<()> {
+        self.file.lock_shared()?;
+        let valid = self.read().filter(|lease| lease.is_valid());
+        let result = valid.map_or(Ok(()), lend);
+
+        self.file.unlock()?;
+        result
     }
 
     /// Binds this process to the lease for the rest of its life: **the kernel kills the process when the lease
@@ -151,11 +171,11 @@ mod tests {
 
         let holder = open();
         holder.file.lock_shared().unwrap();
-        assert!(!open().try_release(lease).unwrap());
+        assert!(!open().try_release(lease, || false).unwrap());
         assert_eq!(holder.read(), Some(lease));
 
         holder.file.unlock().unwrap();
-        assert!(open().try_release(lease).unwrap());
+        assert!(open().try_release(lease, || false).unwrap());
         assert!(open().hold().is_err());
     }
 }

@@ -23,6 +23,7 @@ pub mod sandbox;
 pub mod shares;
 mod sync;
 pub mod trash;
+pub mod turn_file;
 pub mod watchdog;
 
 pub use isolation::{isolated, isolated_with_stack};

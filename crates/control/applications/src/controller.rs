@@ -129,6 +129,9 @@ impl Controller for Rollouts {
         });
         application.status = self.next_status(cluster, &application, &hosts).await?;
         rollout::update_endpoints(&mut application.status, &hosts);
+        if application.spec.image.is_some() {
+            rollout::update_member_addresses(&mut application.status, &hosts);
+        }
 
         if application.status != stored.status {
             let reason = application

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_api::instances::{
     ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
     UPDATED,
@@ -288,6 +289,31 @@ pub(crate) fn update_endpoints(
     endpoints.retain(|endpoint| runs_pods(endpoint.revision));
     endpoints.sort();
     status.endpoints = endpoints;
+}
+
+/// Updates the address of each member to the Pod that its host reports. A member needs its peers before it can become
+/// ready, so any Pod with an address counts. Without such a Pod, the previous address is kept.
+pub(crate) fn update_member_addresses(
+    status: &mut ApplicationStatus,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+) {
+    let Some(set) = &mut status.members else {
+        return;
+    };
+
+    for member in &mut set.routes.members {
+        let pod_address = hosts
+            .values()
+            .flatten()
+            .filter(|host| member.host.as_ref() == Some(&host.name))
+            .flat_map(|host| host.instances.values())
+            .map(|report| report.address.ip())
+            .find(|address| !address.is_unspecified());
+
+        if let Some(address) = pod_address {
+            member.address = Some((address, POD_MEMBER_PORT).into());
+        }
+    }
 }
 
 struct Rollout<'a> {

@@ -22,6 +22,10 @@ pub const SIDECAR_SESSION_NAME: &str = "dujiang-sidecar";
 /// The port of a Pod on which the sidecar accepts the kubelet's liveness probes. The sidecar stops accepting probes
 /// when the application's program is hung.
 pub const POD_LIVENESS_PORT: u16 = 18_079;
+/// The port of a Pod on which a member accepts its peers and callers, and on which a singleton gets its lease.
+pub const POD_MEMBER_PORT: u16 = 18_444;
+/// The directory of a Pod with the application's configuration and secrets.
+pub const POD_SETTINGS_DIR: &str = "/dujiang/settings";
 /// The file with the [`Bindings`], which only the sidecar can read.
 pub const BINDINGS_FILE: &str = "bindings.json";
 /// The name of the file with the program's configuration, a JSON object of strings. The file is replaced atomically

@@ -323,6 +323,11 @@ pub fn instance_addresses(
             .collect();
     }
 
+    // The endpoints outlast a singleton's move to another host.
+    if !status.has_process_on(id, set, crate::process::WEB) {
+        return Vec::new();
+    }
+
     let pods = status.endpoints.iter().filter(|endpoint| {
         endpoint.host.as_str() == host.name() && endpoint.revision == set.revision
     });

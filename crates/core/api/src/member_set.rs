@@ -6,7 +6,7 @@
 //! There, a sidecar accepts each connection, and carries the connection to the member's host under mutual TLS.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dujiang_types::{DcId, HostId};
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,9 @@ use utoipa::ToSchema;
 pub const RESERVED_SECRET_PREFIX: &str = "dujiang.";
 /// The key of the secret that the members of an application share, and from which the callers' passwords are derived.
 pub const CLUSTER_SECRET: &str = "dujiang.cluster-secret";
+
+/// The directory in which a member sees its cluster file.
+pub const CLUSTER_DIR: &str = "/run/cluster";
 
 /// The key of the secret that holds an application's password for the clustered application with this UID.
 pub fn password_secret(uid: &str) -> String {
@@ -190,6 +193,13 @@ impl MemberRoutes {
     /// [`Self::caller_address`], because the platform has not authenticated those clients.
     pub fn gateway_address(&self) -> Ipv4Addr {
         self.address(201)
+    }
+
+    /// The name and the stable address of each member of the application `name`, by index.
+    pub fn hosts(&self, name: &str) -> Vec<(String, IpAddr)> {
+        (0..self.members.len())
+            .map(|index| (format!("{name}-{index}"), self.member_address(index).into()))
+            .collect()
     }
 
     /// The index of the member on `host`.

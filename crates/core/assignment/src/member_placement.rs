@@ -28,7 +28,11 @@ pub fn place_members<'a>(
 
     for member in &mut set.routes.members {
         let placed = placement.iter().find(|(_, placed)| placed.dc == member.dc);
-        member.address = placed.and_then(|(host, placed)| address_of(host, placed.cache_port));
+
+        // The address of a Pod comes from its host's report.
+        if application.spec.image.is_none() || placed.is_none() {
+            member.address = placed.and_then(|(host, placed)| address_of(host, placed.cache_port));
+        }
         if member.host.is_none() {
             member.host = placed.map(|(host, _)| host.clone());
         }

@@ -7,7 +7,7 @@ use dujiang_api::bucket::FileBackup;
 use dujiang_api::member_set::DataScript;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::{TaskError, TaskHandle};
-use dujiang_members::{Purpose, Request, Tunnel, open, run_script};
+use dujiang_members::{Purpose, Request, Server, Tunnel, run_script};
 use dujiang_pki::{AllowedPeers, Connector, Role};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -95,7 +95,12 @@ impl LocalMember<'_> {
             purpose: Purpose::Run(script),
         };
 
-        open(&connector, self.request.address, &self.request.uid, request).await
+        let server = Server {
+            address: self.request.address,
+            uid: &self.request.uid,
+            host: Some(&self.shared.options.host),
+        };
+        server.open(&connector, request).await
     }
 
     /// Stores the output of the `backup` script, and keeps the snapshot only if the `verify` script can restore it.

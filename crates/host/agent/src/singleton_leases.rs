@@ -189,7 +189,8 @@ impl Step {
             file.write(lease)?;
         }
 
-        let is_released = lease.is_released || self.is_stopping && file.try_release(lease)?;
+        let is_released = lease.is_released
+            || self.is_stopping && file.try_release(lease, || dir.has_running_pod())?;
         let is_forgotten = self.epoch.is_none() && boottime_ms() > lease.until_ms + LEASE_MS;
         let action = if is_released {
             // A mount that was killed may have left a write in flight. Its lease must expire, which delays the successor.

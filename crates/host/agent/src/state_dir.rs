@@ -1,9 +1,13 @@
 //! The directory in which an agent, sidecars and a mount coordinate one application's singletons and volume.
 
-use std::fs::File;
+use std::fs::{self, DirEntry, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use dujiang_service::turn_file::TurnFile;
 use serde::{Deserialize, Serialize};
+
+const TURN_PREFIX: &str = "process-";
 
 /// The directory `stateful/UID` of one application. Only the agent's user can enter it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -23,9 +27,22 @@ impl StateDir {
         self.0.join("lease")
     }
 
-    /// The file that the sidecar of a singleton locks, so that two revisions of the process never overlap on the host.
+    /// The [`TurnFile`] of a singleton, by which two revisions of the process never overlap.
     pub(crate) fn process_lock(&self, process: &str) -> PathBuf {
-        self.0.join(format!("process-{process}.lock"))
+        self.0.join(format!("{TURN_PREFIX}{process}.lock"))
+    }
+
+    /// Whether a Pod may still run a singleton under the host's lease. Also true if a file cannot be read.
+    pub(crate) fn has_running_pod(&self) -> bool {
+        let is_granted = |entry: io::Result<DirEntry>| -> io::Result<bool> {
+            let entry = entry?;
+            let is_turn = entry.file_name().to_string_lossy().starts_with(TURN_PREFIX);
+            Ok(is_turn && TurnFile::open(&entry.path())?.is_granted())
+        };
+
+        fs::read_dir(&self.0).map_or(true, |mut entries| {
+            entries.any(|entry| is_granted(entry).unwrap_or(true))
+        })
     }
 
     /// The file that the mount process locks, so that the host never mounts the volume twice.

@@ -10,8 +10,8 @@ use kube::api::{
 };
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
-use kube::{Client, Config};
-use serde_json::Value;
+use kube::{Client, Config, ResourceExt as _};
+use serde_json::{Value, json};
 
 use crate::pods::Pod;
 
@@ -40,6 +40,7 @@ pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
 fn collection(kind: &str, namespace: &str) -> Request {
     let (group, plural) = match kind {
         "Deployment" => ("apis/apps/v1", "deployments".to_owned()),
+        "StatefulSet" => ("apis/apps/v1", "statefulsets".to_owned()),
         "NetworkPolicy" => ("apis/networking.k8s.io/v1", "networkpolicies".to_owned()),
         _ => ("api/v1", format!("{}s", kind.to_lowercase())),
     };
@@ -89,6 +90,21 @@ impl Cluster {
         ))
         .await
         .map(drop)
+    }
+
+    /// Sets one annotation of a Pod.
+    pub(crate) async fn annotate(
+        &self,
+        pod: &Pod,
+        name: &str,
+        value: &str,
+    ) -> Result<(), ClusterError> {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {name: value}}}));
+        let pods = collection("Pod", &pod.namespace().unwrap_or_default());
+
+        self.send(pods.patch(&pod.name_any(), &PatchParams::default(), &patch))
+            .await
+            .map(drop)
     }
 
     /// The objects of all namespaces that match a label selector.

@@ -8,8 +8,10 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, ClusterError, REQUEST_TIMEOUT, failed, text};
-use crate::manifests::{DesiredState, PROGRAM_CONTAINER, Workload, namespace_of};
+use crate::containers::PROGRAM_CONTAINER;
+use crate::manifests::{DesiredState, command_selector, namespace_of};
 use crate::pods::{self, CommandState};
+use crate::workload::Workload;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many requests to Kubernetes may fail in a row before a one-off command is given up, with an unknown outcome.
@@ -88,7 +90,7 @@ impl CommandPod {
     /// Deletes the command's Kubernetes objects, which stops the command within its grace period.
     pub async fn remove(&self) -> Result<(), CommandError> {
         let cluster = Cluster::connect(&self.state.cluster.kubeconfig).await?;
-        Ok(remove_matching(&cluster, &self.state.workloads[0].selector()).await?)
+        Ok(remove_matching(&cluster, &command_selector(&self.state.workloads[0])).await?)
     }
 }
 

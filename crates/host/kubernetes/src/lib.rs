@@ -4,12 +4,18 @@
 
 mod cluster;
 mod command;
+mod containers;
+mod garbage;
 mod logs;
 mod manifests;
 mod pods;
 mod reconciler;
+mod stateful;
 mod watcher;
+mod workload;
 
 pub use command::{CommandError, CommandPod};
-pub use manifests::{DesiredState, IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
+pub use manifests::DesiredState;
+pub use pods::SingletonPod;
 pub use reconciler::KubernetesRuntime;
+pub use workload::{IDENTITY_FILE, KEYRING_FILE, SingletonProcess, UNITS_FILE, Workload};

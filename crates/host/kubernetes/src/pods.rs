@@ -1,17 +1,46 @@
 //! Derives an instance's report from its Pod.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dujiang_api::report::InstanceReport;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
+use kube::ResourceExt as _;
 use kube::core::{NotUsed, Object};
 
-use crate::manifests::{POD_PORT, PROGRAM_CONTAINER};
+use crate::containers::{LAUNCHER_CONTAINER, POD_PORT, PROGRAM_CONTAINER};
+use crate::manifests::{
+    APPLICATION_UID_ANNOTATION, PROCESS_LABEL, REVISION_LABEL, SINGLETON_LABEL,
+};
+use crate::workload::SingletonProcess;
 
 const LOG_LINES: usize = 6;
 
 /// A Pod without its spec, whose many types are slow to compile.
 pub(crate) type Pod = Object<NotUsed, PodStatus>;
+
+/// A Pod that needs its host's singleton lease. A Pod that is being deleted still does.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SingletonPod {
+    /// The process that the Pod runs.
+    pub singleton: SingletonProcess,
+    /// The Pod's IP address.
+    pub address: IpAddr,
+}
+
+/// Describes the Pod if it runs a singleton, and has an address.
+pub(crate) fn singleton(pod: &Pod) -> Option<SingletonPod> {
+    let labels = pod.labels();
+    labels.get(SINGLETON_LABEL)?;
+
+    Some(SingletonPod {
+        singleton: SingletonProcess {
+            application_uid: pod.annotations().get(APPLICATION_UID_ANNOTATION)?.clone(),
+            process: labels.get(PROCESS_LABEL)?.clone(),
+            revision: labels.get(REVISION_LABEL)?.parse().ok()?,
+        },
+        address: pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?,
+    })
+}
 
 /// Whether the Pod has neither failed nor been deleted.
 pub(crate) fn is_live(pod: &Pod) -> bool {
@@ -22,7 +51,8 @@ pub(crate) fn is_live(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && phase != Some("Failed")
 }
 
-/// The statuses of all containers of a Pod: first the sidecar, if there is one, and then the application's program.
+/// The statuses of a Pod's containers, beginning with a native sidecar. The installation of a launcher is left out once
+/// it has succeeded.
 pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
         .iter()
@@ -33,6 +63,7 @@ pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
                 .chain(&status.container_statuses)
         })
         .flatten()
+        .filter(|container| container.name != LAUNCHER_CONTAINER || !container.ready)
 }
 
 /// The report of an instance whose Pod is missing or unknown.
@@ -84,10 +115,13 @@ pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
         .map(|container| container.restart_count.unsigned_abs() + 1)
         .max()
         .unwrap_or_default();
-    report.failure = containers(pod).find_map(failure);
+    report.failure = cause_of_exit(pod)
+        .into_iter()
+        .chain(containers(pod))
+        .find_map(failure);
 
     // A container can exit before its log is copied.
-    report.log_tail = containers(pod).find_map(last_exit).map(|exit| {
+    report.log_tail = cause_of_exit(pod).and_then(last_exit).map(|exit| {
         let lines: Vec<&str> = exit
             .message
             .as_deref()
@@ -98,6 +132,20 @@ pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
     });
 
     report
+}
+
+/// The container whose last exit best explains a restart. The launcher and its sidecar exit together, and only the
+/// container that has caused the exit has a message.
+fn cause_of_exit(pod: &Pod) -> Option<&ContainerStatus> {
+    containers(pod)
+        .filter_map(|container| Some((container, last_exit(container)?)))
+        .min_by_key(|(_, exit)| exit.message.is_none())
+        .map(|(container, _)| container)
+}
+
+/// Whether the kubelet counts all containers as ready. The sidecar of a singleton worker is ready only with the lease.
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    containers(pod).all(|container| container.ready)
 }
 
 /// The ID of the container that runs the application's program in this Pod; `None` if that container is not running. A

@@ -1,11 +1,16 @@
 //! The task that applies a host's objects, removes outdated ones, and observes its Pods.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use dujiang_api::bindings::BINDINGS_FILE;
+use dujiang_api::member_set::MemberReport;
 use dujiang_api::process::{ProcessType, WORKER_MIN_READY};
 use dujiang_api::report::InstanceReport;
+use dujiang_service::process::HEADER_REPORT;
+use dujiang_types::tolerant;
 use futures_util::future::{OptionFuture, join_all};
 use kube::ResourceExt as _;
 use serde_json::Value;
@@ -15,12 +20,15 @@ use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ClusterError, text};
 use crate::command;
+use crate::garbage::remove_outdated;
 use crate::logs::{self, LogSource};
 use crate::manifests::{
-    APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, Workload, namespace_of,
+    APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, namespace_of,
 };
-use crate::pods::{self, Pod};
+use crate::pods::{self, Pod, SingletonPod};
+use crate::stateful::Member;
 use crate::watcher::PodWatcher;
+use crate::workload::Workload;
 
 /// How often Pods are probed for readiness, and a failed request is repeated.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The annotation of a Pod with a hash of its bindings.
+const BINDINGS_ANNOTATION: &str = "dujiang/bindings";
 
 type Reports = BTreeMap<String, InstanceReport>;
 
@@ -38,6 +48,7 @@ pub struct KubernetesRuntime {
     desired: watch::Sender<DesiredState>,
     reports: watch::Receiver<Reports>,
     is_applied: watch::Receiver<bool>,
+    singleton_pods: watch::Receiver<BTreeSet<SingletonPod>>,
     task: JoinHandle<()>,
 }
 
@@ -48,6 +59,7 @@ impl KubernetesRuntime {
         let (desired, states) = watch::channel(state);
         let (sender, reports) = watch::channel(Reports::new());
         let (applied, is_applied) = watch::channel(false);
+        let (singletons, singleton_pods) = watch::channel(BTreeSet::new());
         let reconciler = Reconciler {
             client,
             logs,
@@ -58,6 +70,7 @@ impl KubernetesRuntime {
             errors: BTreeMap::new(),
             followers: BTreeMap::new(),
             running_since: BTreeMap::new(),
+            singletons,
             tasks: JoinSet::new(),
         };
 
@@ -65,6 +78,7 @@ impl KubernetesRuntime {
             desired,
             reports,
             is_applied,
+            singleton_pods,
             task: tokio::spawn(reconciler.run(states, sender, applied)),
         }
     }
@@ -88,8 +102,13 @@ impl KubernetesRuntime {
         self.reports.borrow().clone()
     }
 
-    /// Ends the background task, and deletes the host's Deployments with their Secrets, `ConfigMap`s and network
-    /// policies. After a failure or five seconds, only logs a warning.
+    /// Subscribes to the host's Pods that run singletons. While Kubernetes is unreachable, the last known Pods are kept.
+    pub fn singleton_pods(&self) -> watch::Receiver<BTreeSet<SingletonPod>> {
+        self.singleton_pods.clone()
+    }
+
+    /// Ends the background task, and deletes the host's objects except the volumes of members.
+    /// After a failure or five seconds, only logs a warning.
     pub async fn stop(self) {
         let Self { desired, task, .. } = self;
         let state = DesiredState {
@@ -126,6 +145,7 @@ struct Reconciler {
     /// When each running container of a worker was first seen, by container ID. A worker has no probe, so it counts as
     /// ready once its container has run for a minimum time.
     running_since: BTreeMap<String, Instant>,
+    singletons: watch::Sender<BTreeSet<SingletonPod>>,
     tasks: JoinSet<()>,
 }
 
@@ -188,8 +208,8 @@ impl Reconciler {
         Ok(cluster)
     }
 
-    async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
-        let cluster = self.cluster(state).await?;
+    /// Applies the objects that have changed, and deletes the objects that are no longer desired.
+    async fn apply(&mut self, cluster: &Cluster, state: &DesiredState) -> Result<(), ClusterError> {
         let objects = state.objects();
         let applied = self
             .applied
@@ -202,7 +222,7 @@ impl Reconciler {
         {
             self.applied = applied;
         } else {
-            remove_outdated(&cluster, state).await?;
+            remove_outdated(cluster, state).await?;
             let (known, at) = applied.unwrap_or_else(|| (Vec::new(), Instant::now()));
             self.errors.clear();
 
@@ -217,14 +237,27 @@ impl Reconciler {
             self.applied = self.errors.is_empty().then_some((objects, at));
         }
 
+        Ok(())
+    }
+
+    async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
+        let cluster = self.cluster(state).await?;
+        self.apply(&cluster, state).await?;
+
         let pods = self.pods(&cluster, state).await?;
+        self.singletons
+            .send_replace(pods.iter().filter_map(pods::singleton).collect());
 
         let mut instances = Vec::new();
         for workload in &state.workloads {
             let revision = workload.set.revision.to_string();
+            let member_name = state.member_of(workload).map(Member::name);
             let own = pods.iter().filter(|pod| {
                 let label = |name: &str| pod.labels().get(name).map(String::as_str);
                 pods::is_live(pod)
+                    && member_name
+                        .as_ref()
+                        .is_none_or(|name| pod.name_any() == format!("{name}-0"))
                     && label(PROCESS_LABEL) == Some(workload.process.as_str())
                     && label(APPLICATION_LABEL) == Some(workload.name.as_str())
                     && label(REVISION_LABEL) == Some(revision.as_str())
@@ -245,9 +278,15 @@ impl Reconciler {
                 None => self.missing_pod(state, workload),
             };
 
+            if let Some(pod) = pod {
+                refresh_bindings(&cluster, pod, workload).await;
+            }
             if workload.process_type == ProcessType::Worker {
                 report.address.set_port(0);
-                if let Some(id) = pod.and_then(pods::running_program) {
+                if let Some(id) = pod
+                    .filter(|pod| pods::is_ready(pod))
+                    .and_then(pods::running_program)
+                {
                     let since = running_since.get(id).copied().unwrap_or_else(Instant::now);
                     self.running_since.insert(id.clone(), since);
                     report.ready = since.elapsed() >= WORKER_MIN_READY;
@@ -255,21 +294,26 @@ impl Reconciler {
                 }
             }
 
-            reports.push(probe(&self.client, name, report));
+            // For example, the storage class may not allow the member's volume to grow.
+            let member = state.member_of(workload);
+            let refusal = member.and_then(|member| self.errors.get(&member.name()));
+            reports.push(probe(&self.client, name, report, refusal.cloned()));
         }
 
         Ok(join_all(reports).await.into_iter().collect())
     }
 
     /// The host's current Pods, oldest first. Starts a watch of the Pods if none is running. If the host has no
-    /// workloads, ends the watch and returns an empty list.
+    /// workloads and no stopping singleton, ends the watch and returns an empty list.
     async fn pods(
         &mut self,
         cluster: &Cluster,
         state: &DesiredState,
     ) -> Result<Vec<Pod>, ClusterError> {
         let watcher = match self.watcher.take() {
-            _ if state.workloads.is_empty() => return Ok(Vec::new()),
+            _ if state.workloads.is_empty() && self.singletons.borrow().is_empty() => {
+                return Ok(Vec::new());
+            }
             Some(watcher) => watcher,
             None => PodWatcher::start(cluster, state.selector()).await?,
         };
@@ -287,7 +331,7 @@ impl Reconciler {
             .get(&state.name_of(workload))
             .or(self.errors.get(&namespace_of(&workload.application)));
         let note = error.map_or_else(
-            || "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),
+            || "Kubernetes has created no Pod for it; see `kubectl get events`".to_owned(),
             ToString::to_string,
         );
         let report = pods::without_pod(note, workload.set.revision);
@@ -357,43 +401,59 @@ fn names(workload: &Workload) -> impl Iterator<Item = String> {
         .map(|number| format!("{}-{number}", workload.name))
 }
 
+/// Changes an annotation of a Pod whenever its bindings name other members. The kubelet then updates the Pod's files at
+/// once, instead of within a minute.
+async fn refresh_bindings(cluster: &Cluster, pod: &Pod, workload: &Workload) {
+    let template = &workload.template;
+    if template.members.is_none() && template.uses.is_empty() {
+        return;
+    }
+
+    let bindings = workload.credentials.get(BINDINGS_FILE).map(|file| &file.0);
+    let hash = BuildHasherDefault::<DefaultHasher>::default()
+        .hash_one(bindings)
+        .to_string();
+    if pod.annotations().get(BINDINGS_ANNOTATION) != Some(&hash) {
+        // After a failure, the next reconciliation tries again.
+        let _ = cluster.annotate(pod, BINDINGS_ANNOTATION, &hash).await;
+    }
+}
+
 /// Calls a Pod's `/readyz` and records the result in `report`. The agent probes Pods itself, because the kubelet has no
-/// client certificate.
+/// client certificate. With a `refusal` of its objects, the instance is not ready in any case.
 async fn probe(
     client: &reqwest::Client,
     name: String,
     mut report: InstanceReport,
+    refusal: Option<ClusterError>,
 ) -> (String, InstanceReport) {
     if !report.address.ip().is_unspecified() && report.address.port() != 0 {
         let response = client
             .get(format!("https://{}/readyz", report.address))
             .timeout(PROBE_TIMEOUT)
             .send()
-            .await;
-        report.ready = response.is_ok_and(|response| response.status().is_success());
+            .await
+            .ok();
+
+        report.member = response.as_ref().and_then(member_report);
+        report.ready = response.is_some_and(|response| response.status().is_success());
         report.failure.take_if(|_| report.ready);
-        report.note.push_str(if report.ready {
-            ", ready"
-        } else {
-            ", the readiness probe fails"
-        });
+
+        let result = match &report.member {
+            _ if report.ready => "ready",
+            Some(member) if !member.health.reason.is_empty() => &member.health.reason,
+            _ => "the readiness probe fails",
+        };
+        report.note = format!("{}, {result}", report.note);
+    }
+
+    if let Some(refusal) = refusal {
+        report.ready = false;
+        report.failure = Some(refusal.to_string());
     }
     (name, report)
 }
 
-async fn remove_outdated(cluster: &Cluster, state: &DesiredState) -> Result<(), ClusterError> {
-    let desired: BTreeSet<String> = state
-        .workloads
-        .iter()
-        .map(|workload| state.name_of(workload))
-        .collect();
-    for kind in ["Deployment", "Secret", "ConfigMap", "NetworkPolicy"] {
-        for object in cluster.list(kind, &state.selector()).await? {
-            if !desired.contains(text(&object, "/metadata/name")) {
-                cluster.delete(kind, &object).await?;
-            }
-        }
-    }
-
-    Ok(())
+fn member_report(response: &reqwest::Response) -> Option<Box<MemberReport>> {
+    tolerant::from_slice(response.headers().get(HEADER_REPORT)?.as_bytes()).ok()
 }

@@ -6,16 +6,21 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use dujiang_api::bindings::{BUCKET_REGION, Ports};
 use dujiang_service::sandbox::Sandbox;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 
 const MOUNT_PATH: &str = "/shared";
 const ENGINE: &str = "/usr/bin/s3fs";
+/// The pause between two probes of the mount, and also the timeout of a probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const UNANSWERED_PROBES_MAX: u32 = 2;
 /// s3fs insists on a writable directory as its mount point, although the file system is already mounted elsewhere.
 const UNUSED_MOUNT_POINT: &str = "/dev/shm";
 /// * `nonempty` accepts the unused mount point if the data directory of the platform is below that path.
@@ -73,8 +78,16 @@ impl BucketMount {
             .map(Self)
     }
 
-    /// Waits until s3fs exits, and returns the reason. A mount cannot be repaired, so the instance must then restart.
-    pub(crate) async fn failure(&mut self) -> io::Error {
+    /// Waits until s3fs exits or hangs, and returns the reason. A mount cannot be repaired, so the instance must then
+    /// restart.
+    pub(crate) async fn failure(&mut self, sandbox: &Sandbox) -> io::Error {
+        tokio::select! {
+            error = self.exited() => error,
+            () = hung(sandbox) => io::Error::other(format!("the mount of {MOUNT_PATH} does not respond")),
+        }
+    }
+
+    async fn exited(&mut self) -> io::Error {
         let (output, errors) = tokio::join!(
             last_line(self.0.stdout.as_mut()),
             last_line(self.0.stderr.as_mut())
@@ -86,6 +99,25 @@ impl BucketMount {
                 errors.or(output).unwrap_or_default()
             )),
             Err(error) => error,
+        }
+    }
+}
+
+/// Completes when the mount has left several probes in a row unanswered. s3fs answers `statfs` without a request to the
+/// object store, so an outage of the store restarts no instance.
+async fn hung(sandbox: &Sandbox) {
+    let mut unanswered = 0;
+    while unanswered < UNANSWERED_PROBES_MAX {
+        sleep(PROBE_INTERVAL).await;
+
+        let mut probe = Command::from(sandbox.command("/usr/bin/stat", &BTreeMap::new()));
+        probe
+            .args(["--file-system", MOUNT_PATH])
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        match timeout(PROBE_INTERVAL, probe.output()).await {
+            Ok(_) => unanswered = 0,
+            Err(_) => unanswered += 1,
         }
     }
 }

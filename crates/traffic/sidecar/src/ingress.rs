@@ -69,7 +69,6 @@ struct Inner {
     client: Arc<ProgramClient>,
     callee: Callee,
     health: Health,
-    is_in_pod: bool,
     network: Network,
     port: u16,
     probe: Option<String>,
@@ -172,7 +171,6 @@ impl Upstream {
             network,
             client,
             health: Health::default(),
-            is_in_pod,
             port,
             probe,
             metrics_path,
@@ -208,8 +206,8 @@ impl Upstream {
     }
 
     /// Keeps the program's readiness current. Returns when the sidecar must exit, so that a hung program is restarted.
-    pub(crate) async fn monitor(&self) -> io::Error {
-        if self.0.is_in_pod {
+    pub(crate) async fn monitor(&self, is_run_by_kubelet: bool) -> io::Error {
+        if is_run_by_kubelet {
             self.0.health.monitor_for_kubelet(self).await
         } else {
             self.0.health.monitor(self).await

@@ -20,8 +20,10 @@ mod direct;
 mod egress;
 mod health;
 mod ingress;
+mod launcher;
 mod member;
 mod metrics;
+mod pod_lease;
 mod program;
 mod program_client;
 mod sandbox;
@@ -29,18 +31,20 @@ mod services;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::bindings::Ports;
-use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::bindings::{POD_SETTINGS_DIR, Ports};
+use dujiang_api::instances::{InstanceTemplate, search_path};
 use dujiang_api::process::ProcessType;
+use dujiang_api::variables::Invocation;
 use dujiang_pki::{Identity, TlsListener};
 use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;
+use futures_util::future::select;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -51,10 +55,13 @@ use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::egress::Egress;
 use crate::ingress::Upstream;
+use crate::launcher::LaunchedProgram;
 pub use crate::member::LocalVolume;
 use crate::member::{Member, MemberSetup, Scripts};
-use crate::program::Program;
+use crate::pod_lease::PodLease;
+pub use crate::pod_lease::Singleton;
 pub use crate::program::{Launch, Sandbox};
+use crate::program::{LocalProgram, Program};
 
 /// The least time that the program gets between SIGTERM and SIGKILL at shutdown, even if draining its requests has used
 /// up the grace period.
@@ -76,8 +83,10 @@ pub struct Options {
     pub process_type: ProcessType,
     /// The description of the instance's program, such as its command, files, health probe and resource limits.
     pub template: InstanceTemplate,
-    /// How to start the program; `None` in a Pod, where the kubelet starts the program.
+    /// How to start the program; `None` in a Pod, where the program runs in another container.
     pub launch: Option<Launch>,
+    /// The singleton that the Pod runs, if the sidecar runs in a singleton's Pod.
+    pub singleton: Option<Singleton>,
     /// The mounted volume, if the program is a member of a clustered application.
     pub member_volume: Option<LocalVolume>,
 }
@@ -97,27 +106,62 @@ pub fn run<'a>(
 
 async fn serve(
     options: Options,
-    on_start: impl FnOnce(u16),
-    shutdown: impl Future<Output = ()>,
+    on_start: Box<dyn FnOnce(u16) + '_>,
+    mut shutdown: Shutdown<'_>,
 ) -> io::Result<Option<ExitStatus>> {
+    // The kubelet starts the program of an ordinary Pod. The program of a singleton or a member waits for its sidecar.
+    let is_stateful = options.singleton.is_some() || options.member_volume.is_some();
+    if options.launch.is_some() || !is_stateful {
+        return supervise(options, None, on_start, shutdown).await;
+    }
+
+    let connection = tokio::select! {
+        connection = launcher::Connection::wait() => connection,
+        () = &mut shutdown => return Ok(None),
+    };
+    let Some(singleton) = options.singleton.clone() else {
+        return supervise(options, Some((connection, None)), on_start, shutdown).await;
+    };
+
+    let mut tasks = JoinSet::new();
+    let lease = PodLease::claim(&options.identity, singleton, &mut tasks).await?;
+    let result = tokio::select! {
+        biased;
+        () = &mut shutdown => Ok(None),
+        () = lease.acquired() => {
+            let launcher = Some((connection, Some(lease.clone())));
+            let stop = select(shutdown, Box::pin(lease.revoked())).map(drop);
+            supervise(options, launcher, on_start, Box::pin(stop)).await
+        }
+    };
+
+    lease.finish().await;
+    result
+}
+
+/// Opens the endpoints, starts the program unless the kubelet does, and serves until `shutdown`. With `launcher`, the
+/// program is started in the Pod's other container, and runs under the lease if there is one.
+async fn supervise(
+    options: Options,
+    launcher: Option<(launcher::Connection, Option<PodLease>)>,
+    on_start: Box<dyn FnOnce(u16) + '_>,
+    shutdown: Shutdown<'_>,
+) -> io::Result<Option<ExitStatus>> {
+    let template = &options.template;
+    let launch = options.launch.as_ref();
+    let is_in_pod = launch.is_none();
+
     let mut context = Context::new(options.identity, options.bindings)?;
-    context.relays_remote_outbox = options.template.singleton
-        && options
-            .launch
-            .as_ref()
-            .is_some_and(|launch| launch.sandbox.is_some());
+    context.relays_remote_outbox =
+        template.singleton && launch.is_none_or(|launch| launch.sandbox.is_some());
     let context = Arc::new(context);
 
-    let template = &options.template;
+    let settings = launch.map_or(Path::new(POD_SETTINGS_DIR), |launch| &launch.settings);
     let setup = options
-        .launch
-        .as_ref()
-        .zip(options.member_volume)
-        .map(|(launch, volume)| {
-            MemberSetup::load(&context, template, launch.settings.clone(), volume)
-        })
+        .member_volume
+        .map(|volume| MemberSetup::load(&context, template, settings.to_owned(), volume))
         .transpose()?;
-    let sandbox = match &options.launch {
+    let sandbox = match launch {
         Some(launch) => sandbox::create(launch, template, setup.as_ref())?,
         None => None,
     };
@@ -127,7 +171,7 @@ async fn serve(
         .unwrap_or_default();
 
     let mut endpoints = JoinSet::new();
-    let ports = open_endpoints(&context, &network, options.launch.is_none(), &mut endpoints)?;
+    let ports = open_endpoints(&context, &network, is_in_pod, &mut endpoints)?;
     services::listen(&context, template, &network, &mut endpoints)?;
 
     let listener = match options.listen {
@@ -142,24 +186,22 @@ async fn serve(
         None => None,
     };
 
-    let (mut program, member) = match &options.launch {
-        Some(launch) => {
-            let start = Start {
-                launch,
-                sandbox,
-                setup,
-                template,
-                ports,
-            };
-            let (program, member) = start.run(&context, &mut endpoints)?;
-            (Some(program), member)
-        }
-        None => (None, None),
+    let start = Start {
+        context: &context,
+        settings,
+        setup,
+        template,
+        ports,
+        endpoints: &mut endpoints,
+    };
+    let (mut program, member) = match (launch, launcher) {
+        (Some(launch), _) => start.on_host(launch, sandbox)?,
+        (None, Some((connection, lease))) => start.in_pod(connection, lease).await?,
+        (None, None) => (None, None),
     };
     on_start(ports.program);
 
     let grace = options.template.grace_period();
-    let shutdown: Shutdown<'_> = Box::pin(shutdown);
     let Some(listener) = listener else {
         return serve_without_requests(&context, options.process_type, program, grace, shutdown)
             .await;
@@ -176,7 +218,7 @@ async fn serve(
         network.clone(),
         ports.program,
         &options.template,
-        program.is_none(),
+        is_in_pod,
     );
     serve_requests(&context, listener, upstream, program, grace, shutdown).await
 }
@@ -224,56 +266,94 @@ fn open_endpoints(
 
 /// Everything that is prepared before the sidecar starts its program.
 struct Start<'a> {
-    launch: &'a Launch,
-    sandbox: Option<dujiang_service::sandbox::Sandbox>,
+    context: &'a Context,
+    /// The directory with the application's configuration and secrets.
+    settings: &'a Path,
     /// The member that the program runs as, if the application has members.
     setup: Option<MemberSetup>,
     template: &'a InstanceTemplate,
     ports: Ports,
+    endpoints: &'a mut JoinSet<()>,
 }
 
+/// The program that the sidecar has started, and the member that the program runs as.
+type Started = (Option<Program>, Option<Arc<Member>>);
+
 impl Start<'_> {
-    /// Starts the program, after the mount of its bucket and the endpoints of its peers.
-    fn run(
+    /// Starts the program as a child process, after the mount of its bucket and the endpoints of its peers.
+    fn on_host(
         mut self,
-        context: &Context,
-        endpoints: &mut JoinSet<()>,
-    ) -> io::Result<(Program, Option<Arc<Member>>)> {
-        let Self {
-            launch,
-            template,
-            ports,
-            ..
-        } = self;
-        let own = self.setup.as_ref().map(MemberSetup::variables);
-        let invocation =
-            program::invocation(context, launch, self.sandbox.as_ref(), template, ports, own)?;
+        launch: &Launch,
+        mut sandbox: Option<dujiang_service::sandbox::Sandbox>,
+    ) -> io::Result<Started> {
+        let template = self.template;
+        let mut invocation = self.invocation()?;
+        if let Some(sandbox) = &sandbox {
+            invocation
+                .env
+                .entry("PATH".to_owned())
+                .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
+        }
 
         let uid = launch.sandbox.as_ref().map(|options| options.uid);
         let bucket_mount = template
             .bucket
             .is_some_and(|bucket| bucket.mount)
-            .then(|| BucketMount::start(context, self.sandbox.as_mut().zip(uid), ports))
+            .then(|| BucketMount::start(self.context, sandbox.as_mut().zip(uid), self.ports))
             .transpose()?;
 
-        let sandbox = self.sandbox.map(Arc::new);
-        let mut member = None;
-        if let Some((setup, sandbox)) = self.setup.zip(sandbox.clone()) {
-            let network = sandbox.network().clone();
-            let scripts = Scripts::new(sandbox, invocation.env.clone());
-            let prepared = Arc::new(setup.into_member(network, scripts)?);
-            member::prepare(&prepared, endpoints)?;
-            member = Some(prepared);
-        }
+        let sandbox = sandbox.map(Arc::new);
+        let member = match &sandbox {
+            Some(sandbox) => {
+                let scripts = Scripts::new(Some(Arc::clone(sandbox)), invocation.env.clone());
+                self.prepare_member(sandbox.network().clone(), scripts)?
+            }
+            None => None,
+        };
 
-        let program = Program::start(launch, sandbox, bucket_mount, &template.command, invocation)?;
-        Ok((program, member))
+        let program =
+            LocalProgram::start(launch, sandbox, bucket_mount, &template.command, invocation)?;
+        Ok((Some(Program::Local(Box::new(program))), member))
+    }
+
+    /// Starts the program in the Pod's other container, after the endpoints of its peers.
+    async fn in_pod(
+        mut self,
+        connection: launcher::Connection,
+        lease: Option<PodLease>,
+    ) -> io::Result<Started> {
+        let invocation = self.invocation()?;
+        let scripts = Scripts::new(None, invocation.env.clone());
+        let member = self.prepare_member(Network::default(), scripts)?;
+
+        let program =
+            LaunchedProgram::start(connection, lease, &self.template.command, invocation).await?;
+        Ok((Some(Program::Launched(program)), member))
+    }
+
+    fn invocation(&self) -> io::Result<Invocation> {
+        let own = self.setup.as_ref().map(MemberSetup::variables);
+        program::invocation(self.context, self.settings, self.template, self.ports, own)
+    }
+
+    fn prepare_member(
+        &mut self,
+        network: Network,
+        scripts: Scripts,
+    ) -> io::Result<Option<Arc<Member>>> {
+        let Some(setup) = self.setup.take() else {
+            return Ok(None);
+        };
+
+        let member = Arc::new(setup.into_member(network, scripts)?);
+        member::prepare(&member, self.endpoints)?;
+        Ok(Some(member))
     }
 }
 
 type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// Resolves when the program exits. Never resolves in a Pod, where the kubelet watches the program.
+/// Resolves when the program exits. Never resolves if the kubelet has started the program.
 async fn exited(program: Option<&mut Program>) -> io::Result<Option<ExitStatus>> {
     match program {
         Some(program) => program.wait().await.map(Some),
@@ -330,6 +410,7 @@ async fn serve_requests(
     grace: Duration,
     shutdown: Shutdown<'_>,
 ) -> io::Result<Option<ExitStatus>> {
+    let is_run_by_kubelet = program.is_none();
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
         let outbox = database::relay_outbox(context, Some(&upstream), stopping.clone());
@@ -339,7 +420,7 @@ async fn serve_requests(
         let stopped = async {
             tokio::select! {
                 () = shutdown => {}
-                error = upstream.monitor() => return Err(error),
+                error = upstream.monitor(is_run_by_kubelet) => return Err(error),
             }
             stop.send_replace(true);
             Ok(Instant::now())

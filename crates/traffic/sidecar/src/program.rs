@@ -1,13 +1,13 @@
 //! Starts the application's program with its own directory, environment, user and limits.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
-use dujiang_api::instances::{InstanceTemplate, search_path};
+use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::member_set::binding_variables;
 use dujiang_api::variables::{Invocation, SettingValues, Variables, expand};
 use dujiang_service::process::OutputRelay;
@@ -19,6 +19,7 @@ use tokio::process::{Child, Command};
 
 use crate::bucket_mount::BucketMount;
 use crate::context::Context;
+use crate::launcher::LaunchedProgram;
 use crate::services;
 
 /// The directories and the isolation with which the sidecar starts the program.
@@ -45,7 +46,32 @@ pub struct Sandbox {
     pub volume: Option<PathBuf>,
 }
 
-pub(crate) struct Program {
+/// A program that the sidecar has started. Dropping this value kills the program.
+pub(crate) enum Program {
+    /// A child process of the sidecar.
+    Local(Box<LocalProgram>),
+    /// A process in the Pod's other container.
+    Launched(LaunchedProgram),
+}
+
+impl Program {
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        match self {
+            Self::Local(program) => program.wait().await,
+            Self::Launched(program) => program.wait().await,
+        }
+    }
+
+    /// Sends SIGTERM to the program's main process, and SIGKILL if that process has not exited after `grace`.
+    pub(crate) async fn stop(&mut self, grace: Duration) -> io::Result<()> {
+        match self {
+            Self::Local(program) => program.stop(grace).await,
+            Self::Launched(program) => program.stop(grace).await,
+        }
+    }
+}
+
+pub(crate) struct LocalProgram {
     child: Child,
     bucket_mount: Option<BucketMount>,
     sandbox: Option<Arc<sandbox::Sandbox>>,
@@ -54,7 +80,7 @@ pub(crate) struct Program {
     _output: Option<OutputRelay>,
 }
 
-impl Program {
+impl LocalProgram {
     pub(crate) fn start(
         launch: &Launch,
         sandbox: Option<Arc<sandbox::Sandbox>>,
@@ -90,11 +116,11 @@ impl Program {
             .map_err(|error| io::Error::other(format!("cannot start {program}: {error}")))
     }
 
-    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
-        let status = match &mut self.bucket_mount {
-            Some(mount) => tokio::select! {
+    async fn wait(&mut self) -> io::Result<ExitStatus> {
+        let status = match self.bucket_mount.as_mut().zip(self.sandbox.as_deref()) {
+            Some((mount, sandbox)) => tokio::select! {
                 biased;
-                error = mount.failure() => Err(error),
+                error = mount.failure(sandbox) => Err(error),
                 status = self.child.wait() => status,
             },
             None => self.child.wait().await,
@@ -105,7 +131,7 @@ impl Program {
 
     /// Stops the program: sends SIGTERM to its main process, and SIGKILL if it has not exited after `grace`. Then sends
     /// SIGTERM to the rest of the process group, if the sidecar leads that group.
-    pub(crate) async fn stop(&mut self, grace: Duration) -> io::Result<()> {
+    async fn stop(&mut self, grace: Duration) -> io::Result<()> {
         if let Some(pid) = self.child.id() {
             if let Some(sandbox) = &self.sandbox {
                 sandbox.terminate(pid);
@@ -126,7 +152,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for LocalProgram {
     /// Kills the descendants of a program that is still running. Without a PID namespace, hung descendants would
     /// outlive the program.
     fn drop(&mut self) {
@@ -140,17 +166,15 @@ impl Drop for Program {
 }
 
 /// Computes the arguments and environment variables with which the program starts. It fills the template with the
-/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files. `member` has
+/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files in `dir`. `member` has
 /// the further variables of a member.
 pub(crate) fn invocation(
     context: &Context,
-    launch: &Launch,
-    sandbox: Option<&sandbox::Sandbox>,
+    dir: &Path,
     template: &InstanceTemplate,
     ports: Ports,
     member: Option<Variables>,
 ) -> io::Result<Invocation> {
-    let dir = &launch.settings;
     let mut bindings = ports.environment(
         &context.name,
         &template.services,
@@ -173,14 +197,7 @@ pub(crate) fn invocation(
     ));
     bindings.extend(member.unwrap_or_default());
 
-    let mut invocation = expand(template, &bindings, &settings).map_err(io::Error::other)?;
-    if let Some(sandbox) = sandbox {
-        invocation
-            .env
-            .entry("PATH".to_owned())
-            .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
-    }
-    Ok(invocation)
+    expand(template, &bindings, &settings).map_err(io::Error::other)
 }
 
 /// Sends SIGTERM to the program and its descendants, if they are in a process group that this process leads.

@@ -168,9 +168,9 @@ class Actions:
             else:
                 connection.disconnect()
 
-    def call(self, url=None, service=None, path=""):
+    def call(self, url=None, service=None, path="", body=None):
         headers = {name: value for name, value in self.request.headers.items() if name.lower() == "traceparent"}
-        return call_service((url or os.environ[f"SERVICE_{service.upper()}_URL"]) + path, headers=headers)
+        return call_service((url or os.environ[f"SERVICE_{service.upper()}_URL"]) + path, "GET" if body is None else "POST", body, headers)
 
     def grpc(self, service, message, metadata):
         import grpc  # Only this action pays for its memory.

@@ -103,6 +103,11 @@ pub(super) fn validate(new: &Application, old: Option<&Application>, errors: &mu
         "cannot change, because each member keeps its data center",
     );
     errors.require(
+        old.image.is_some() == spec.image.is_some(),
+        "spec.image",
+        "cannot be added or removed, because members cannot take their volumes to another runtime",
+    );
+    errors.require(
         old_members.volume_mib <= members.volume_mib,
         "spec.members.volume_mib",
         "cannot be lowered, because the file system cannot shrink",
@@ -136,7 +141,6 @@ fn validate_exclusions(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     );
 
     for (field, is_set) in [
-        ("spec.image", spec.image.is_some()),
         ("spec.sdk", spec.sdk),
         ("spec.singleton", spec.singleton),
         ("spec.volume", spec.volume.is_some()),
@@ -191,6 +195,7 @@ mod tests {
             (json!({"uses": {"queue": null}}), Some("spec.uses.queue")),
             (json!({"members": null}), Some("spec.members")),
             (json!({"instances": 2}), Some("spec.instances")),
+            (json!({"image": "queue:1"}), Some("spec.image")),
             (json!({"data_centers": ["a"]}), Some("spec.data_centers")),
             (
                 json!({"members": members(32)}),

@@ -26,9 +26,9 @@ pub(super) fn validate(
     }
 
     errors.require(
-        !spec.sdk && spec.image.is_none(),
+        !spec.sdk,
         "spec",
-        "singletons and volumes need a process behind a sidecar; remove `image` and `sdk`",
+        "singletons and volumes need a process behind a sidecar; remove `sdk`",
     );
     errors.require(
         !spec.singleton
@@ -52,6 +52,11 @@ pub(super) fn validate(
     }
 
     let Some(volume) = spec.volume else { return };
+    errors.require(
+        spec.image.is_none(),
+        "spec.volume",
+        "a Pod cannot mount a replicated volume; use a bucket, or remove `image`",
+    );
     errors.range(
         "spec.volume.quota_mib",
         volume.quota_mib,
@@ -96,7 +101,11 @@ mod tests {
             (json!({"bucket": shared, "image": "x"}), false),
             (json!({"singleton": true, "instances": 2}), false),
             (json!({"processes": worker(true), "instances": 2}), true),
-            (json!({"processes": worker(true), "image": "x"}), false),
+            (json!({"processes": worker(true), "image": "x"}), true),
+            (
+                json!({"singleton": true, "volume": volume, "image": "x"}),
+                false,
+            ),
             (
                 json!({"singleton": true, "cache": {"memory_mib": 8}}),
                 false,

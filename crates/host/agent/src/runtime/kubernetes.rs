@@ -1,12 +1,17 @@
 //! The Kubernetes runtime: runs the instances of applications that have a container image as Pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_kubernetes::{CommandPod, DesiredState, KubernetesRuntime, Workload};
+use dujiang_kubernetes::{CommandPod, DesiredState, KubernetesRuntime, SingletonProcess, Workload};
 use dujiang_types::isolation::Isolation;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
+use super::pod_leases::Lender;
+use super::stateful::singleton_obstacle;
 use super::{HostView, Runtime};
 use crate::commands::{Preparation, Preparations};
 
@@ -21,9 +26,13 @@ pub(crate) struct Pods {
     commands: Preparations,
     /// The isolation that is reported for every Pod, which depends on whether the cluster enforces network policies.
     isolation: Option<Isolation>,
-    /// The reports of the instances that are not started, because the platform is in production and the cluster does
-    /// not enforce network policies.
+    /// The reports of the instances that must have no Pod: singletons whose turn has not come, and all instances in
+    /// production if the cluster does not enforce network policies.
     refused: BTreeMap<String, InstanceReport>,
+    /// The singletons that should run now.
+    singletons: watch::Sender<BTreeSet<SingletonProcess>>,
+    /// The task that lends the host's leases to Pods.
+    lender: JoinSet<()>,
 }
 
 impl Pods {
@@ -34,7 +43,37 @@ impl Pods {
             commands: Preparations::new(),
             isolation: None,
             refused: BTreeMap::new(),
+            singletons: watch::Sender::default(),
+            lender: JoinSet::new(),
         }
+    }
+
+    /// Reports the instances of a workload as waiting for `dependency`, with the `failure` of that dependency.
+    fn refuse(&mut self, workload: &Workload, dependency: Dependency, failure: Option<String>) {
+        let no_pod = (Ipv4Addr::UNSPECIFIED, 0).into();
+        let report = InstanceReport {
+            failure,
+            ..InstanceReport::waiting_for(dependency, no_pod, workload.set.revision)
+        };
+
+        for number in workload.numbers.clone() {
+            self.refused
+                .insert(format!("{}-{number}", workload.name), report.clone());
+        }
+    }
+
+    fn start(&mut self, view: &HostView<'_>, state: DesiredState) {
+        let data = view.options.dir();
+        let runtime = KubernetesRuntime::start(state, self.client.clone(), data.join("log"));
+        let lender = Lender {
+            identity: view.options.identity.clone(),
+            data,
+            wanted: self.singletons.subscribe(),
+        };
+
+        self.lender = JoinSet::new();
+        self.lender.spawn(lender.run(runtime.singleton_pods()));
+        self.runtime = Some(runtime);
     }
 
     /// Whether the Kubernetes cluster has the current credentials of all of this host's Pods. Also true if the data
@@ -74,17 +113,7 @@ impl Runtime for Pods {
                     );
                 }
 
-                let mut report = InstanceReport::waiting_for(
-                    Dependency::Sandbox,
-                    view.host.socket(0),
-                    workload.set.revision,
-                );
-                report.failure = Some(refusal.clone());
-
-                for number in workload.numbers.clone() {
-                    self.refused
-                        .insert(format!("{}-{number}", workload.name), report.clone());
-                }
+                self.refuse(&workload, Dependency::Sandbox, Some(refusal.clone()));
             }
         }
 
@@ -98,6 +127,7 @@ impl Runtime for Pods {
                 .map(|dc| dc.spec.network)
                 .collect(),
             quotas: resources.pod_quotas.clone(),
+            tombstones: resources.platform.purged_units.clone(),
             workloads: Vec::new(),
         };
 
@@ -109,20 +139,20 @@ impl Runtime for Pods {
                     None => Preparation::Pod(Box::new(CommandPod::new(&state, workload))),
                 };
                 self.commands.insert(task, preparation);
+            } else if workload.template.singleton
+                && let Some(dependency) = singleton_obstacle(view, &workload)
+            {
+                self.refuse(&workload, dependency, None);
             } else if !workload.numbers.is_empty() {
                 state.workloads.push(workload);
             }
         }
 
+        let singletons = state.workloads.iter().filter_map(Workload::singleton);
+        self.singletons.send_replace(singletons.collect());
         match &self.runtime {
             Some(runtime) => runtime.update(&state),
-            None => {
-                self.runtime = Some(KubernetesRuntime::start(
-                    state,
-                    self.client.clone(),
-                    options.dir().join("log"),
-                ));
-            }
+            None => self.start(view, state),
         }
     }
 
@@ -145,6 +175,7 @@ impl Runtime for Pods {
     }
 
     async fn stop(&mut self) {
+        self.singletons.send_replace(BTreeSet::new());
         if let Some(runtime) = self.runtime.take() {
             runtime.stop().await;
         }

@@ -5,6 +5,7 @@ mod caches;
 mod dependencies;
 mod dmz_gateway;
 mod kubernetes;
+mod pod_leases;
 mod processes;
 mod releases;
 pub(crate) mod sandboxed;

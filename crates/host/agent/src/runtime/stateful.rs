@@ -32,6 +32,21 @@ fn has_lease(view: &HostView<'_>, workload: &Workload) -> bool {
         .is_some_and(|(lease, status)| lease.is_valid() && lease.epoch == status.epoch)
 }
 
+/// The reason why a workload that is a singleton must not run on this host now.
+pub(super) fn singleton_obstacle(view: &HostView<'_>, workload: &Workload) -> Option<Dependency> {
+    let displaced = workload
+        .application
+        .displaced_set(&view.options.dc, &workload.process);
+
+    if displaced == Some(workload.set) {
+        Some(Dependency::OtherRevision)
+    } else if has_lease(view, workload) {
+        None
+    } else {
+        Some(Dependency::Lease)
+    }
+}
+
 /// The process that mounts the workload's volume for programs with the user ID `uid`. `None` if the workload has no
 /// volume, or if this host must not mount the volume now.
 pub(super) fn mount_process(view: &HostView<'_>, workload: &Workload, uid: u32) -> Option<Spec> {
@@ -140,15 +155,8 @@ impl Attachment {
         let mut attachment = Self::default();
 
         if workload.template.singleton {
-            if workload
-                .application
-                .displaced_set(&view.options.dc, &workload.process)
-                == Some(workload.set)
-            {
-                return Err((Dependency::OtherRevision, None));
-            }
-            if !has_lease(view, workload) {
-                return Err((Dependency::Lease, None));
+            if let Some(dependency) = singleton_obstacle(view, workload) {
+                return Err((dependency, None));
             }
 
             attachment.add_flag("lease", &dir.lease());

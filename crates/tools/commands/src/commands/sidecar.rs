@@ -10,8 +10,9 @@ use std::process::ExitStatus;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::process::ProcessType;
 use dujiang_service::lease_file::{LeaseFile, open_lock};
+use dujiang_service::turn_file::TurnFile;
 use dujiang_service::{files, layout, logging};
-use dujiang_sidecar::{Launch, LocalVolume, Options, Sandbox};
+use dujiang_sidecar::{Launch, LocalVolume, Options, Sandbox, Singleton};
 use dujiang_types::Failure;
 
 use crate::context::{Context, shutdown_signal};
@@ -54,9 +55,20 @@ pub struct Args {
     /// Run the program as a member, whose local volume is in this directory
     #[arg(long, value_name = "DIR", requires = "uid")]
     member_dir: Option<PathBuf>,
-    /// The number of the member's volume
-    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    member_volume: u32,
+    /// The number of the member's volume; in a Pod, run the program as a member
+    #[arg(long, value_name = "NUMBER")]
+    member_volume: Option<u32>,
+    /// In a Pod, run the program as this singleton process, under a lease from the agent
+    #[arg(
+        long,
+        value_name = "PROCESS",
+        requires = "revision",
+        conflicts_with = "workdir"
+    )]
+    singleton: Option<String>,
+    /// The revision of the singleton
+    #[arg(long, value_name = "NUMBER", requires = "singleton")]
+    revision: Option<u64>,
 }
 
 /// Runs the sidecar of an application instance. With `--workdir`, also starts the instance's program.
@@ -87,6 +99,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 data: layout::root(context.data()).to_owned(),
             }),
         }),
+        singleton: args
+            .singleton
+            .clone()
+            .zip(args.revision)
+            .map(|(process, revision)| Singleton { process, revision }),
         template,
         member_volume,
     };
@@ -98,32 +115,32 @@ fn mount_member_volume(
     args: &Args,
     template: &InstanceTemplate,
 ) -> io::Result<Option<LocalVolume>> {
-    let (Some(dir), Some(uid), Some(members)) = (&args.member_dir, args.uid, &template.members)
-    else {
+    let Some((number, members)) = args.member_volume.zip(template.members.as_ref()) else {
         return Ok(None);
     };
 
-    LocalVolume::mount(dir, args.member_volume, members.volume_mib, uid).map(Some)
+    match args.member_dir.as_ref().zip(args.uid) {
+        Some((dir, uid)) => LocalVolume::mount(dir, number, members.volume_mib, uid).map(Some),
+        None => Ok(Some(LocalVolume::in_pod(number))),
+    }
 }
 
 /// Waits until the program may start, and returns the locked files, which must stay open while the program runs.
-fn acquire_locks(args: &Args) -> io::Result<Vec<File>> {
-    let mut locks = Vec::new();
-    if let Some(path) = &args.exclusive_lock {
-        let file = open_lock(path)?;
-        file.lock()?;
-        locks.push(file);
-    }
-    if let Some(path) = &args.volume_lock {
-        let file = open_lock(path)?;
+fn acquire_locks(args: &Args) -> io::Result<(Option<TurnFile>, Option<File>)> {
+    let turn = match &args.exclusive_lock {
+        Some(path) => Some(TurnFile::open(path)?.wait()?),
+        None => None,
+    };
+
+    let volume = args.volume_lock.as_deref().map(open_lock).transpose()?;
+    if let Some(file) = &volume {
         file.lock_shared()?;
-        locks.push(file);
     }
 
     if let Some(path) = &args.lease {
         LeaseFile::open(path)?.hold()?;
     }
-    Ok(locks)
+    Ok((turn, volume))
 }
 
 /// Runs a sidecar until a shutdown signal. If the sidecar starts the application's program, `on_start` gets the port on

@@ -104,7 +104,7 @@ async fn scrape(State(admin): State<Admin>) -> Response {
         family
     };
 
-    let mut families = Metrics::new(false).collect();
+    let mut families = Metrics::new(member.volume.is_in_pod()).collect();
     families.push(gauge(
         "dujiang_sidecar_member_ready",
         "Whether a write through the member can commit",

@@ -1,7 +1,8 @@
-//! Runs a member's scripts in the sandbox of its server.
+//! Runs a member's scripts in the sandbox or container of its server.
 
 use std::io;
-use std::process::Stdio;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use dujiang_service::sandbox::Sandbox;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
+
+use crate::launcher;
 
 /// The most output that is read from a script whose output is not streamed, in bytes.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
@@ -20,12 +23,13 @@ pub(super) const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Starts commands with the sandbox and the variables of the member's server.
 pub(crate) struct Scripts {
-    sandbox: Arc<Sandbox>,
+    /// `None` in a Pod, where the launcher runs the scripts.
+    sandbox: Option<Arc<Sandbox>>,
     variables: Variables,
 }
 
 impl Scripts {
-    pub(crate) fn new(sandbox: Arc<Sandbox>, variables: Variables) -> Self {
+    pub(crate) fn new(sandbox: Option<Arc<Sandbox>>, variables: Variables) -> Self {
         Self { sandbox, variables }
     }
 
@@ -34,8 +38,12 @@ impl Scripts {
         let (program, args) = script
             .split_first()
             .ok_or_else(|| io::Error::other("the service has no such script"))?;
+        let sandbox = self
+            .sandbox
+            .as_ref()
+            .ok_or_else(|| io::Error::other("a Pod cannot run a script with input"))?;
 
-        Command::from(self.sandbox.command(program, &self.variables))
+        Command::from(sandbox.command(program, &self.variables))
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -46,21 +54,36 @@ impl Scripts {
 
     /// Runs a script without input for at most `limit`, and returns its output. The error has the script's message.
     pub(super) async fn run(&self, script: &[String], limit: Duration) -> io::Result<String> {
-        let mut child = self.spawn(script)?;
-        drop(child.stdin.take());
-        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let errors = child.stderr.take();
-
         let finished = async {
-            let (text, ()) = tokio::try_join!(read_output(output), finish(&mut child, errors))?;
-            Ok(text)
+            match self.sandbox {
+                Some(_) => self.run_in_sandbox(script).await,
+                None => self.run_in_container(script).await,
+            }
         };
+
         timeout(limit, finished).await.unwrap_or_else(|_| {
             Err(io::Error::other(format!(
                 "the script has not finished within {} seconds",
                 limit.as_secs()
             )))
         })
+    }
+
+    async fn run_in_sandbox(&self, script: &[String]) -> io::Result<String> {
+        let mut child = self.spawn(script)?;
+        drop(child.stdin.take());
+        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let errors = child.stderr.take();
+
+        let (text, ()) = tokio::try_join!(read_output(output), finish(&mut child, errors))?;
+        Ok(text)
+    }
+
+    async fn run_in_container(&self, script: &[String]) -> io::Result<String> {
+        let outcome = launcher::run_script(script, &self.variables).await?;
+
+        check(ExitStatus::from_raw(outcome.wait_status), &outcome.errors)?;
+        Ok(outcome.output)
     }
 }
 
@@ -84,13 +107,16 @@ pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>) -> io
         tail.drain(..tail.len().saturating_sub(ERRORS_BYTES_MAX));
     }
 
-    let status = child.wait().await?;
+    check(child.wait().await?, &String::from_utf8_lossy(&tail))
+}
+
+/// Fails with the last line of `errors` unless a script has succeeded.
+fn check(status: ExitStatus, errors: &str) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
 
-    let text = String::from_utf8_lossy(&tail);
-    Err(io::Error::other(match text.trim().lines().last() {
+    Err(io::Error::other(match errors.trim().lines().last() {
         Some(line) => printable(line, MESSAGE_CHARS_MAX),
         None => format!("the script has ended with {status}"),
     }))

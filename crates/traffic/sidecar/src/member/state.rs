@@ -10,7 +10,7 @@ use std::time::Duration;
 use dujiang_api::bindings::{CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::member_set::{
-    CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberSetSpec, MemberSetStatus,
+    CLUSTER_DIR, CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberSetSpec, MemberSetStatus,
 };
 use dujiang_api::variables::Variables;
 use dujiang_members::{Heartbeat, MemberClient, MemberId};
@@ -27,8 +27,6 @@ use super::volume::LocalVolume;
 use crate::context::Context;
 use crate::services::RELOAD_INTERVAL;
 
-/// The directory in which a member sees its cluster file.
-const SHARED_DIR: &str = "/run/cluster";
 const CLUSTER_FILE: &str = "cluster.json";
 
 /// What a member's sidecar knows before it creates the sandbox.
@@ -86,41 +84,34 @@ impl MemberSetup {
         })
     }
 
-    fn member_name(&self, index: usize) -> String {
-        format!("{}-{index}", name_of(&self.context.name))
-    }
-
     /// The name and address of each member, for the sandbox's `/etc/hosts`.
     pub(crate) fn hosts(&self) -> Vec<(String, IpAddr)> {
-        let routes = &self.view.routes;
-        (0..routes.members.len())
-            .map(|index| (self.member_name(index), routes.member_address(index).into()))
-            .collect()
+        self.view.routes.hosts(name_of(&self.context.name))
     }
 
     /// The mount through which the sandbox sees the cluster file.
     pub(crate) fn shared_mount(&self) -> Mount {
-        Mount::read_only(self.volume.shared()).at(SHARED_DIR)
+        Mount::read_only(self.volume.shared()).at(CLUSTER_DIR)
     }
 
     /// The variables that tell the server and the scripts which member they belong to.
     pub(crate) fn variables(&self) -> Variables {
         let index = self.id.index;
-        let addresses: Vec<String> = self
-            .hosts()
+        let hosts = self.hosts();
+        let addresses: Vec<String> = hosts
             .iter()
             .map(|(_, address)| address.to_string())
             .collect();
 
         let variables = [
-            ("MEMBER_NAME", self.member_name(index)),
+            ("MEMBER_NAME", hosts[index].0.clone()),
             ("MEMBER_INDEX", index.to_string()),
             ("MEMBER_ADDRESS", addresses[index].clone()),
             ("MEMBER_ADDRESSES", addresses.join(",")),
             ("CLUSTER_NAME", name_of(&self.context.name).to_owned()),
             ("CLUSTER_UID", self.view.routes.uid.clone()),
             ("CLUSTER_SECRET", self.secret.0.clone()),
-            ("CLUSTER_FILE", format!("{SHARED_DIR}/{CLUSTER_FILE}")),
+            ("CLUSTER_FILE", format!("{CLUSTER_DIR}/{CLUSTER_FILE}")),
         ];
         let memory = self.memory_mib.map(|mib| ("MEMORY_MIB", mib.to_string()));
 

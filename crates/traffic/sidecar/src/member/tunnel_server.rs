@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_api::member_set::{DataScript, MemberSetSpec, MemberSetStatus};
 use dujiang_members::{
     HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, frames, read_message,
@@ -99,11 +100,15 @@ fn authorize(
         .ok_or("the client may not use this port or script")
 }
 
-/// Serves the member's port on its host. Returns only if that port cannot be opened.
+/// Serves the member's port on its host or Pod. Returns only if that port cannot be opened.
 pub(super) async fn serve(member: Arc<Member>) -> io::Result<()> {
-    let address = member.view().routes.members[member.id.index]
-        .address
-        .ok_or_else(|| io::Error::other("the member has no address"))?;
+    let address = if member.volume.is_in_pod() {
+        (Ipv4Addr::UNSPECIFIED, POD_MEMBER_PORT).into()
+    } else {
+        member.view().routes.members[member.id.index]
+            .address
+            .ok_or_else(|| io::Error::other("the member has no address"))?
+    };
     let listener = TcpListener::bind(address).await?;
     let clients = AllowedPeers::roles(&[Role::Application, Role::Gateway, Role::Agent]);
     let acceptor = Acceptor::new(&member.context.identity, clients).map_err(io::Error::other)?;

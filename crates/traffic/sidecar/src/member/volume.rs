@@ -1,4 +1,4 @@
-//! A member's local volume: an ext4 image of a fixed size on its host's disk.
+//! A member's local volume: an ext4 image of a fixed size on its host's disk, or the `PersistentVolumeClaim` of a Pod.
 //!
 //! The image's space is allocated in advance, so a member neither fills its host's disk nor suffers from a full disk. The
 //! image is mounted in the sidecar's own mount namespace, so the kernel unmounts it when the member's processes are gone.
@@ -8,6 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use dujiang_api::member_set::CLUSTER_DIR;
+use dujiang_api::replicated_volume::MOUNT_PATH;
 use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::files;
 use dujiang_service::lease_file::open_lock;
@@ -55,12 +57,13 @@ fi"#;
 /// A mounted volume, which no other sidecar can mount while this value exists.
 #[derive(Debug, Clone)]
 pub struct LocalVolume {
-    dir: PathBuf,
+    /// The directory of the image; `None` in a Pod, whose volumes the kubelet mounts.
+    dir: Option<PathBuf>,
     /// The number of the volume, which increases with each replacement of the member.
     pub(super) number: u32,
     /// Whether the volume is smaller than requested, because the host's disk has no room for its growth.
     is_too_small: bool,
-    _lock: std::sync::Arc<File>,
+    _lock: Option<std::sync::Arc<File>>,
 }
 
 impl LocalVolume {
@@ -109,21 +112,39 @@ impl LocalVolume {
         }
 
         Ok(Self {
-            dir: dir.to_owned(),
+            dir: Some(dir.to_owned()),
             number,
             is_too_small: !has_room,
-            _lock: lock.into(),
+            _lock: Some(lock.into()),
         })
+    }
+
+    /// The volume with this number, which the kubelet has mounted in the sidecar's Pod.
+    pub fn in_pod(number: u32) -> Self {
+        Self {
+            dir: None,
+            number,
+            is_too_small: false,
+            _lock: None,
+        }
+    }
+
+    pub(super) fn is_in_pod(&self) -> bool {
+        self.dir.is_none()
     }
 
     /// The directory that the member sees at `/volume`.
     pub fn files(&self) -> PathBuf {
-        self.dir.join("mount/files")
+        self.dir
+            .as_ref()
+            .map_or_else(|| MOUNT_PATH.into(), |dir| dir.join("mount/files"))
     }
 
     /// The directory for the files that the sidecar writes and the member reads.
     pub(crate) fn shared(&self) -> PathBuf {
-        self.dir.join("shared")
+        self.dir
+            .as_ref()
+            .map_or_else(|| CLUSTER_DIR.into(), |dir| dir.join("shared"))
     }
 
     /// Explains why the volume is smaller than requested; `None` if the volume has its size.

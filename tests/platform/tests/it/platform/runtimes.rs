@@ -389,3 +389,39 @@ async fn workers_and_commands_run_as_pods() {
         run_suite(&cluster, "Processes", Some(PYTHON_IMAGE));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root"]
+async fn singletons_and_members_run_as_processes() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "suite.py").args(["Singletons", "Members"]));
+}
+
+/// Runs a test class of the Python suite on Kubernetes, with the launcher in the sidecar's image.
+async fn run_suite_with_launcher(test: &str, class: &str) {
+    let Some(cluster) = prepare_kubernetes_platform(test) else {
+        return;
+    };
+
+    let script = Path::new(ROOT).join("scripts/kubernetes");
+    run(Command::new(&script)
+        .args(["image", PLATFORM_IMAGE])
+        .args(["dujiang", "dujiang-launcher"].map(|name| cluster.binary(name))));
+    run(Command::new(&script).args(["image", "--python", PYTHON_IMAGE, "/usr/bin/etcd"]));
+
+    let cluster = cluster.without_applications().unwrap();
+    cluster.up().await.unwrap();
+    run_suite(&cluster, class, Some(PYTHON_IMAGE));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and Kubernetes"]
+async fn singletons_run_as_pods() {
+    run_suite_with_launcher("singletons_run_as_pods", "Singletons").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and Kubernetes"]
+async fn members_run_as_pods() {
+    run_suite_with_launcher("members_run_as_pods", "Members").await;
+}

@@ -60,6 +60,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         template: project.template(),
         process_type: ProcessType::Web,
         member_volume: None,
+        singleton: None,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: settings.path().to_owned(),

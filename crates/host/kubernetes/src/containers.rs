@@ -1,0 +1,156 @@
+//! Builds the containers of a Pod.
+
+use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT};
+use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::process::ProcessType;
+use dujiang_api::variables::Invocation;
+use dujiang_launcher::PROGRAM_UID;
+use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
+use serde_json::{Value, json};
+
+use crate::workload::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload, literal};
+
+/// The port on which gateways connect to a Pod.
+pub(crate) const POD_PORT: u16 = 18_443;
+/// The init container that installs the launcher of a singleton or a member.
+pub(crate) const LAUNCHER_CONTAINER: &str = "launcher";
+pub(crate) const PROGRAM_CONTAINER: &str = "program";
+/// Seconds for which a web process still gets requests after its Pod is deleted.
+pub(crate) const PRE_STOP_S: u64 = 3;
+pub(crate) const SIDECAR_MEMORY_MIB: u64 = 128;
+/// The user ID of the sidecar's container. The program has another ID, so the program cannot read the sidecar's files
+/// through `/proc`.
+pub(crate) const SIDECAR_UID: u32 = 10_002;
+/// A Pod's CPU request is its CPU limit divided by this number.
+const CPU_OVERCOMMIT: u32 = 10;
+
+/// The key of an environment variable in the workload's Secret. The kubelet reads the Secret at each container start,
+/// so changing a value does not replace any Pod.
+pub(crate) fn variable_key(index: usize) -> String {
+    format!("variable-{index}")
+}
+
+/// Builds the program's container, whose variables come from the Secret named `secret`.
+pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str) -> Value {
+    let template = &workload.template;
+    let needs_hooks = workload.process_type == ProcessType::Web && !workload.has_launcher();
+    let mut command = vec![literal(&template.command)];
+    let mut mounts = vec![json!({"name": "tmp", "mountPath": "/tmp"})];
+
+    if workload.application.spec.sdk {
+        let files = [
+            ("units", UNITS_FILE),
+            ("secret", KEYRING_FILE),
+            ("identity", IDENTITY_FILE),
+        ];
+        command.extend(connection_flags(&files));
+        mounts.push(mount("credentials"));
+    } else {
+        mounts.extend(["settings", "files"].map(mount));
+    }
+
+    command.extend_from_slice(&invocation.args);
+
+    let variable = |(index, name): (usize, &String)| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": variable_key(index)}}});
+    let mut container = container(
+        PROGRAM_CONTAINER,
+        template.image.as_deref().unwrap_or_default(),
+        PROGRAM_UID,
+        &command,
+    );
+    container["env"] = invocation.env.keys().enumerate().map(variable).collect();
+    container["volumeMounts"] = mounts.into();
+
+    // The sidecar decides whether the program is hung.
+    if needs_hooks && !workload.application.spec.sdk {
+        container["livenessProbe"] = json!({"tcpSocket": {"port": POD_LIVENESS_PORT},
+            "periodSeconds": 2, "failureThreshold": 3, "terminationGracePeriodSeconds": 1});
+    }
+
+    // Gateways and the sidecar finish their requests first.
+    if needs_hooks {
+        container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": PRE_STOP_S}}});
+    }
+    if !template.files.is_empty() {
+        container["workingDir"] = "/dujiang/files".into();
+    }
+
+    // Without a request, the scheduler would reserve the whole limit.
+    container["resources"]["requests"]["ephemeral-storage"] = "0".into();
+    container["resources"]["limits"]["ephemeral-storage"] =
+        format!("{EPHEMERAL_STORAGE_MIB}Mi").into();
+    if let Some(mib) = template.memory_mib {
+        container["resources"]["limits"]["memory"] = format!("{mib}Mi").into();
+    }
+
+    if let Some(millis) = template.cpu_millis {
+        container["resources"]["limits"]["cpu"] = format!("{millis}m").into();
+        container["resources"]["requests"]["cpu"] = format!("{}m", millis / CPU_OVERCOMMIT).into();
+    }
+
+    container
+}
+
+/// Builds the sidecar's container from `image`.
+pub(crate) fn sidecar(workload: &Workload, image: &str) -> Value {
+    let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
+    let command = [
+        &["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..],
+        &flags,
+        &[format!("--process-type={}", workload.process_type)],
+    ]
+    .concat();
+
+    let template = &workload.template;
+    let template = if workload.has_launcher() {
+        InstanceTemplate {
+            files: [].into(),
+            ..template.clone()
+        }
+    } else {
+        InstanceTemplate {
+            probe: template.probe.clone(),
+            metrics: template.metrics.clone(),
+            uses: template.uses.clone(),
+            ..InstanceTemplate::default()
+        }
+    };
+
+    let mut container = container("sidecar", image, SIDECAR_UID, &command);
+    container["env"] =
+        json!([{"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())}]);
+    container["volumeMounts"] = json!([mount("credentials")]);
+    container["resources"] = json!({"limits": {"memory": format!("{SIDECAR_MEMORY_MIB}Mi")}});
+
+    container
+}
+
+/// Makes a container a native sidecar, which starts before the program and stops after the program.
+pub(crate) fn native(mut sidecar: Value) -> Value {
+    sidecar["restartPolicy"] = "Always".into();
+    sidecar["startupProbe"] =
+        json!({"tcpSocket": {"port": POD_PORT}, "periodSeconds": 1, "failureThreshold": 60});
+    sidecar
+}
+
+fn connection_flags(files: &[(&str, &str)]) -> Vec<String> {
+    let files = files
+        .iter()
+        .map(|(flag, file)| format!("--{flag}=/dujiang/credentials/{file}"));
+    files
+        .chain([format!("--listen=0.0.0.0:{POD_PORT}")])
+        .collect()
+}
+
+pub(crate) fn mount(volume: &str) -> Value {
+    json!({"name": volume, "mountPath": format!("/dujiang/{volume}"), "readOnly": true})
+}
+
+pub(crate) fn container(name: &str, image: &str, uid: u32, command: &[String]) -> Value {
+    json!({
+        "name": name, "image": image, "imagePullPolicy": "IfNotPresent", "command": command,
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": {"runAsUser": uid, "runAsGroup": uid, "readOnlyRootFilesystem": true,
+            "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+    })
+}

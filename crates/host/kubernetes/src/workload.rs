@@ -1,0 +1,151 @@
+//! What a runtime needs to know to run one process of an application.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use dujiang_api::bindings::{CONFIG_FILE, POD_SETTINGS_DIR, Ports, SECRETS_FILE};
+use dujiang_api::instances::{InstanceSet, InstanceTemplate};
+use dujiang_api::member_set::binding_variables;
+use dujiang_api::platform::Application;
+use dujiang_api::process::ProcessType;
+use dujiang_api::report::Dependency;
+use dujiang_api::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
+use dujiang_types::headers::ENV_SUPERVISED;
+use dujiang_types::{AppId, Secret};
+
+/// The name of the file among [`Workload::credentials`] that holds the application's certificate and private key.
+pub const IDENTITY_FILE: &str = "identity.pem";
+/// The file among [`Workload::credentials`] that holds the passwords of an application that uses the SDK.
+pub const KEYRING_FILE: &str = "keyring.json";
+/// The file among [`Workload::credentials`] that lists the units of an application that uses the SDK.
+pub const UNITS_FILE: &str = "units.json";
+
+/// One revision of a process that runs once in the whole platform.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SingletonProcess {
+    /// The UID of the process's application.
+    pub application_uid: String,
+    /// The name of the process, such as `web`.
+    pub process: String,
+    /// The application's revision.
+    pub revision: u64,
+}
+
+/// One process type of one application revision on one host, such as the web server, a worker or a one-off command,
+/// with everything that is needed to run its instances.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Workload {
+    /// The ID of the application to which the workload belongs. The names of the workload's instances begin with this
+    /// ID.
+    pub name: AppId,
+    /// The application to which the workload belongs.
+    pub application: std::sync::Arc<Application>,
+    /// The set of instances of the revision that the workload runs.
+    pub set: InstanceSet,
+    /// Whether the process is a web server, a worker or a one-off command.
+    pub process_type: ProcessType,
+    /// The name of the process, or the ID of a command's task.
+    pub process: String,
+    /// The instance numbers of the workload. For example, `0..2` means the instances `shop-0` and `shop-1` of the
+    /// application `shop`.
+    pub numbers: Range<u16>,
+    /// The command, image, variables and limits of the workload's instances.
+    pub template: InstanceTemplate,
+    /// The dependency that new instances must wait for, if any. Running instances are left alone meanwhile.
+    pub waits_for: Option<Dependency>,
+    /// The contents of the credential files for the sidecar or the SDK, such as the certificate, by file name. Empty
+    /// until the host has the credentials.
+    pub credentials: BTreeMap<&'static str, Secret>,
+    /// The contents of the files with the application's configuration and secrets, which the program reads, by file
+    /// name.
+    pub settings: BTreeMap<&'static str, Secret>,
+    /// The password with which the application's program authenticates to its own sidecar.
+    pub token: Secret,
+    /// The secret access key of the application's bucket.
+    pub bucket_secret: Secret,
+}
+
+impl Workload {
+    /// The singleton that this workload runs, if any.
+    pub fn singleton(&self) -> Option<SingletonProcess> {
+        self.template.singleton.then(|| SingletonProcess {
+            application_uid: self.application.metadata.uid.clone(),
+            process: self.process.clone(),
+            revision: self.set.revision,
+        })
+    }
+
+    /// Whether the sidecar starts the program through the launcher, as for a singleton or a member.
+    pub(crate) fn has_launcher(&self) -> bool {
+        let is_stateful = self.template.singleton || self.template.members.is_some();
+        is_stateful && self.process_type != ProcessType::Command
+    }
+
+    /// The arguments and environment variables of the program in a Pod, with references to bindings, configuration and
+    /// secrets expanded to their current values. An SDK application's values are not expanded. Empty for a
+    /// program with a launcher, whose sidecar expands the values.
+    pub(crate) fn invocation(&self) -> Result<Invocation, ExpansionError> {
+        let template = &self.template;
+        if self.has_launcher() {
+            return Ok(Invocation::default());
+        }
+        if self.application.spec.sdk {
+            let mut env = template.env.clone();
+            env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
+            return Ok(Invocation {
+                args: template.args.clone(),
+                env,
+            });
+        }
+
+        let name = self.name.as_str();
+        let mut bindings =
+            Ports::POD.environment(name, &template.services, &self.token.0, POD_SETTINGS_DIR);
+        bindings.insert("HOME".to_owned(), "/tmp".to_owned());
+        if template.bucket.is_some() {
+            bindings.extend(Ports::POD.bucket_environment(name, &self.bucket_secret.0));
+        }
+
+        let values = |file: &str| -> Variables {
+            self.settings
+                .get(file)
+                .and_then(|json| serde_json::from_str(&json.0).ok())
+                .unwrap_or_default()
+        };
+        let settings = SettingValues {
+            config: values(CONFIG_FILE),
+            secrets: values(SECRETS_FILE),
+        };
+
+        let mut used = self.application.status.bindings.clone();
+        used.retain(|name, _| template.uses.contains_key(name));
+        bindings.extend(binding_variables(
+            self.application.name(),
+            &used,
+            &settings.secrets,
+        ));
+        expand(template, &bindings, &settings)
+    }
+
+    /// The program's arguments and variables as they are passed to the kubelet. An argument that changed during
+    /// expansion may hold a credential, so it is replaced by a reference to a variable from the Secret.
+    pub(crate) fn pod_invocation(&self) -> Option<Invocation> {
+        let Invocation { mut args, mut env } = self.invocation().ok()?;
+        for (index, (arg, original)) in args.iter_mut().zip(&self.template.args).enumerate() {
+            if *arg == *original {
+                *arg = literal(original);
+            } else {
+                let variable = format!("DUJIANG_ARGUMENT_{index}");
+                let value = std::mem::replace(arg, format!("$({variable})"));
+                env.insert(variable, value);
+            }
+        }
+
+        Some(Invocation { args, env })
+    }
+}
+
+/// Escapes `$` as `$$`, so that the kubelet does not expand `$(NAME)` in the text.
+pub(crate) fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}

@@ -1,0 +1,242 @@
+"""Singletons and the members of a clustered application, through rollouts and faults."""
+
+import base64
+import contextlib
+import functools
+import itertools
+import json
+import os
+import signal
+import threading
+import unittest
+
+import cluster
+from applications import Application
+from cluster import DATA_CENTERS, EXIT_FAILED, FAR, IMAGE, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
+
+PYTHON = "/usr/bin/python3"
+CENSUS_INTERVAL = 0.05
+WRITE_INTERVAL = 0.2
+
+
+@contextlib.contextmanager
+def repeating(action, interval):
+    """Calls `action` on another thread, at least once, while the context lasts."""
+    stopping = threading.Event()
+
+    def repeat():
+        action()
+        while not stopping.wait(interval):
+            action()
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        thread.join()
+
+
+def delete_pod(application, host, *options):
+    selector = f"dujiang.io/application={application.id},dujiang.io/host={host}"
+    run("kubectl", "delete", "pods", "--all-namespaces", "--selector", selector, "--wait=false", *options)
+
+
+@functools.cache
+def scheduler():
+    """Has a web process and a worker, which are both singletons. The last argument of each program is its name."""
+    worker = {"command": [PYTHON, "-c", "import signal; signal.pause()", "single-worker"], "singleton": True}
+    command = [PYTHON, "-u", "http_fixture.py", "single-web"]
+    return Application("scheduler", data_centers=DATA_CENTERS, command=command, singleton=True, processes={"beat": worker}).start()
+
+
+def programs(name):
+    return cluster.find_processes(lambda _, arguments: arguments[0] == PYTHON and name in arguments)
+
+
+class Singletons(unittest.TestCase):
+    def setUp(self):
+        self.application = scheduler()
+        self.host = self.wait_for_holder(lambda _: True)
+
+        # The count includes stopped processes, which could continue at any moment.
+        counts = set()
+        self.addCleanup(lambda: self.assertEqual(max(counts), 1, "the most copies of one singleton that existed at once"))
+        self.enterContext(repeating(lambda: counts.update(len(programs(name)) for name in ["single-web", "single-worker"]), CENSUS_INTERVAL))
+
+    def wait_for_holder(self, accept):
+        def observe():
+            return cluster.get("application", "scheduler")["status"]["singleton"]
+
+        return wait_for("the singletons", observe, lambda status: status["ready"] and accept(status["host"]))["host"]
+
+    def wait_for_successor(self):
+        successor = self.wait_for_holder(lambda host: host != self.host)
+        wait_for("a response", self.application.via(successor).describe)
+
+    def test_every_gateway_reaches_the_one_instance(self):
+        instances = {self.application.via(dc).invoke("describe")["instance"] for dc in DATA_CENTERS}
+        self.assertEqual(len(instances), 1)
+
+        [sidecar] = cluster.find_processes(lambda _, arguments: arguments[1:2] == ["sidecar"] and self.is_web_sidecar(arguments))
+        identity = next(argument for argument in (sidecar / "cmdline").read_text().split("\0") if argument.startswith("--identity="))
+        self.assertIn("error", self.application.invoke("read", path=identity.removeprefix("--identity=")))
+
+    @staticmethod
+    def is_web_sidecar(arguments):
+        return any(argument == "--singleton=web" or argument.endswith("/process-web.lock") for argument in arguments)
+
+    def test_rollout_replaces_the_instance_and_is_undone(self):
+        version = unique("version")
+        self.application.deploy(env={"VERSION": version})
+        self.assertEqual(self.application.describe()["env"]["VERSION"], version)
+
+        broken = [PYTHON, "-c", "raise SystemExit('the schedule is invalid')"]
+        self.assertIn("the schedule is invalid", self.application.deploy(EXIT_FAILED, command=broken))
+        self.assertEqual(wait_for("the old version", self.application.describe)["env"]["VERSION"], version)
+
+    def test_drain_hands_the_singletons_over(self):
+        dujiang("datacenter", "drain", self.host)
+        self.addCleanup(dujiang, "datacenter", "undrain", self.host)
+        self.wait_for_successor()
+
+    def test_host_without_agent_loses_its_singletons(self):
+        self.addCleanup(cluster.wait_control)
+        with frozen_all(processes_of(self.host, lambda arguments: arguments[1:2] == ["agent"])):
+            self.wait_for_successor()
+
+    def test_kernel_kills_the_singletons_of_a_stalled_machine(self):
+        def is_in_pod(_, arguments):
+            return arguments[0].startswith("/dujiang/launcher/") or "containerd-shim" in arguments[0] or "--singleton" in "".join(arguments)
+
+        self.addCleanup(cluster.wait_control)
+        old = programs("single-web") + programs("single-worker")
+        pods = [directory for directory in cluster.find_processes(is_in_pod) if IMAGE]
+        with frozen_all(processes_of(self.host) + old + pods):
+            wait_for("the programs to be killed", lambda: set(old) & set(programs("single-web") + programs("single-worker")), lambda left: not left)
+        self.wait_for_holder(lambda _: True)
+
+    def test_replacement_of_a_deleted_pod_waits_for_its_turn(self):
+        """After a forced deletion, Kubernetes starts another Pod although the old Pod still runs."""
+        before = self.application.describe()["instance"]
+        delete_pod(self.application, self.host, "--force")
+        wait_for("another instance", self.application.describe, lambda seen: seen["instance"] != before)
+
+    # A skipped test would count as not run.
+    if not IMAGE:
+        del test_replacement_of_a_deleted_pod_waits_for_its_turn
+
+
+@functools.cache
+def registry():
+    """Three members of etcd."""
+    script = [PYTHON, "etcd_member.py"]
+    members = {
+        "volume_mib": 512,
+        "ports": {"client": {"port": 2379}, "peer": {"port": 2380, "peers_only": True}},
+        "scripts": {"status": [*script, "status"]},
+        "bindings": {"ETCD_URL": "http://$(HOST):2379"},
+    }
+    no_web = dict.fromkeys(["probe", "hostnames", "routes"])
+    fields = {"command": [*script, "start"], "data_centers": DATA_CENTERS, "cpu_millis": 500, "members": members}
+
+    application = Application("registry", program="etcd_member.py", **no_web, **fields)
+    application.deploy()
+    return application
+
+
+@functools.cache
+def registry_client():
+    return Application("lookup", NEAR, uses={registry().name: None}).start()
+
+
+def encode(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+def servers(index=None):
+    prefix = "--name=registry-" if index is None else f"--name=registry-{index}"
+    return cluster.find_processes(lambda _, arguments: arguments[0] == "/usr/bin/etcd" and arguments[1].startswith(prefix))
+
+
+class Members(unittest.TestCase):
+    def setUp(self):
+        self.client = registry_client()
+        self.environment = self.client.describe()["env"]
+        self.prefix = unique("key")
+        self.numbers = itertools.count()
+        self.acknowledged = []
+
+        self.addCleanup(self.check_acknowledged_writes)
+        self.enterContext(repeating(self.write, WRITE_INTERVAL))
+        self.wait_for_writes()
+
+    def call(self, url, method, **request):
+        return self.client.call(url=url, path=f"/v3/{method}", body=json.dumps(request)).json()
+
+    def member_url(self, index):
+        return self.environment["ETCD_URL"].replace(".100:", f".{index + 1}:")
+
+    def write(self):
+        key = encode(f"{self.prefix}/{next(self.numbers)}")
+        with contextlib.suppress(AssertionError, OSError):
+            self.call(self.environment["ETCD_URL"], "kv/put", key=key)
+            self.acknowledged.append(key)
+
+    def wait_for_writes(self):
+        target = len(self.acknowledged) + 3
+        wait_for("writes", lambda: len(self.acknowledged) >= target)
+
+    def check_acknowledged_writes(self):
+        keys = {"key": encode(f"{self.prefix}/"), "range_end": encode(f"{self.prefix}0")}
+        for index in range(len(DATA_CENTERS)):
+            stored = wait_for(f"member {index}", lambda: self.call(self.member_url(index), "kv/range", **keys))
+            self.assertLessEqual(set(self.acknowledged), {entry["key"] for entry in stored["kvs"]})
+
+    def test_applications_reach_only_the_client_port(self):
+        host = self.environment["SERVICE_REGISTRY_HOST"]
+        self.assertEqual([self.client.invoke("dial", host=host, port=port)["connected"] for port in [2379, 2380]], [True, False])
+
+    def test_rollout_restarts_one_member_at_a_time(self):
+        before = set(servers())
+        counts = set()
+        with repeating(lambda: counts.add(len(servers())), CENSUS_INTERVAL):
+            registry().deploy(env={"VERSION": unique("version")})
+
+        self.assertEqual(counts, {2, 3})
+        self.assertFalse(before & set(servers()))
+
+    def test_failed_rollout_stops_at_the_first_member(self):
+        before = set(servers())
+        broken = [PYTHON, "-c", "raise SystemExit('the option is unknown')"]
+        self.assertIn("the option is unknown", registry().deploy(EXIT_FAILED, command=broken))
+        self.assertEqual(len(before & set(servers())), 2)
+
+    def test_members_return_to_their_volumes(self):
+        """A new Pod has another IP address, which the peers and the client must learn."""
+        before = set(servers())
+        if IMAGE:
+            for dc in DATA_CENTERS:
+                delete_pod(registry(), dc)
+        else:
+            for server in before:
+                os.kill(int(server.name), signal.SIGKILL)
+
+        wait_for("new servers", lambda: set(servers()), lambda seen: len(seen) == len(before) and not seen & before)
+        self.wait_for_writes()
+
+    def test_replaced_member_copies_the_data(self):
+        [server] = servers(DATA_CENTERS.index(FAR))
+        (server / "root/volume/marker").touch()
+        dujiang("service", "replace-member", "registry", "--dc", FAR)
+
+        [server] = servers(DATA_CENTERS.index(FAR))
+        self.assertFalse((server / "root/volume/marker").exists())
+
+    def test_frozen_member_is_bypassed_and_restarted(self):
+        index = DATA_CENTERS.index(NEAR)
+        before = servers(index)
+        with frozen_all(before):
+            self.wait_for_writes()
+            wait_for("another server", lambda: servers(index), lambda seen: seen and seen != before)
