@@ -18,7 +18,7 @@ mod script;
 pub use client::{Destination, MemberClient};
 pub use lease::{LeaseClaim, LeaseGrant};
 pub use protocol::{
-    HEARTBEAT_INTERVAL, Heartbeat, MemberId, Purpose, Reply, Request, Server, Tunnel, read_message,
-    relay, tune, write_message,
+    HEARTBEAT_INTERVAL, Heartbeat, MemberId, Purpose, Reply, Request, Server, Socket, Tunnel,
+    buffered, read_message, relay, tune, write_message,
 };
 pub use script::{ScriptResult, run_script};

@@ -10,7 +10,7 @@ use dujiang_types::{HostId, tolerant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, copy_bidirectional_with_sizes};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
@@ -23,11 +23,13 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The idle time after which the kernel checks that the other host still exists.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(30);
-/// The size of a relay's buffer for each direction, which is the size of a TLS record.
-const RELAY_BUFFER_BYTES: usize = 16 << 10;
+/// The size of each buffer of a relayed connection. Larger buffers save system calls, but a member has many connections.
+const RELAY_BUFFER_BYTES: usize = 32 << 10;
 
 /// A connection to a member's sidecar.
-pub type Tunnel = TlsStream<TcpStream>;
+pub type Tunnel = TlsStream<Socket>;
+/// The socket below a tunnel's TLS; see [`buffered`].
+pub type Socket = BufReader<TcpStream>;
 
 /// The first message on a connection to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +101,11 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))
 }
 
+/// Adds a read buffer to the socket of a tunnel, because rustls asks the kernel for only 4 KiB at a time.
+pub fn buffered(stream: TcpStream) -> Socket {
+    BufReader::with_capacity(RELAY_BUFFER_BYTES, stream)
+}
+
 /// The sidecar that a client expects at an address.
 #[derive(Debug, Clone, Copy)]
 pub struct Server<'a> {
@@ -120,7 +127,7 @@ impl Server<'_> {
         tune(&stream)?;
 
         let (tunnel, server) = connector
-            .connect_identified(self.address.ip(), stream)
+            .connect_identified(self.address.ip(), buffered(stream))
             .await?;
         let is_on_host = self.host.is_none() || self.host == server.name.host();
         if server.name.uid() != self.uid || !is_on_host {

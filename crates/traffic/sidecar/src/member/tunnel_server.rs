@@ -8,8 +8,8 @@ use std::time::Duration;
 use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_api::member_set::{DataScript, MemberSetSpec, MemberSetStatus};
 use dujiang_members::{
-    HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, frames, read_message,
-    relay, tune, write_message,
+    HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, Socket, buffered, frames,
+    read_message, relay, tune, write_message,
 };
 use dujiang_pki::{Acceptor, AllowedPeers, Role, SpiffeId};
 use dujiang_types::scope::name_of;
@@ -135,7 +135,7 @@ async fn serve_connection(
 ) -> io::Result<()> {
     tune(&stream)?;
     let opening = async {
-        let (mut tunnel, peer) = acceptor.accept(stream).await?;
+        let (mut tunnel, peer) = acceptor.accept(buffered(stream)).await?;
         let request: Request = read_message(&mut tunnel).await?;
         io::Result::Ok((tunnel, peer.name, request))
     };
@@ -199,11 +199,11 @@ fn addresses(member: &Member, client: Client) -> (Ipv4Addr, Ipv4Addr) {
     (source, routes.member_address(member.id.index))
 }
 
-async fn reply(tunnel: &mut TlsStream<TcpStream>, refusal: Option<String>) -> io::Result<()> {
+async fn reply(tunnel: &mut TlsStream<Socket>, refusal: Option<String>) -> io::Result<()> {
     write_message(tunnel, &Reply { refusal }).await
 }
 
-async fn send_heartbeats(member: &Member, tunnel: &mut TlsStream<TcpStream>) -> io::Result<()> {
+async fn send_heartbeats(member: &Member, tunnel: &mut TlsStream<Socket>) -> io::Result<()> {
     reply(tunnel, None).await?;
 
     let mut states = member.state.subscribe();
@@ -214,11 +214,7 @@ async fn send_heartbeats(member: &Member, tunnel: &mut TlsStream<TcpStream>) -> 
 }
 
 /// Runs a script for the agent, with the tunnel as the script's input and output.
-async fn run(
-    member: &Member,
-    script: DataScript,
-    mut tunnel: TlsStream<TcpStream>,
-) -> io::Result<()> {
+async fn run(member: &Member, script: DataScript, mut tunnel: TlsStream<Socket>) -> io::Result<()> {
     let mut child = match member.scripts.spawn(member.spec.scripts.command(script)) {
         Ok(child) => child,
         Err(error) => return reply(&mut tunnel, Some(error.to_string())).await,

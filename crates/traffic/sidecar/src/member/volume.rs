@@ -23,6 +23,7 @@ const RESERVED_BYTES: u64 = 4 << 30;
 /// * The kernel releases the loop device of the previous sidecar a moment after that sidecar's exit.
 /// * An interrupted `mke2fs` must not leave a file with the image's name.
 /// * e2fsck exits with 1 after a repair, and resize2fs may demand a full check first.
+/// * Without direct IO, each page is copied and cached twice. Some file systems of hosts do not support direct IO.
 /// * The user ID changes if the application is placed again. The top directory gets its owner last, so an interrupted
 ///   change is repeated.
 const MOUNT: &str = r#"
@@ -48,6 +49,7 @@ fi >&2
 mkdir -p shared mount
 mount -n -t tmpfs -o size=4m,mode=755 tmpfs shared
 mount -n -t ext4 -o loop,nosuid,nodev,noatime,noinit_itable,errors=remount-ro "$1" mount
+losetup --direct-io=on "$(findmnt -n -o SOURCE mount)" || true
 mkdir -p mount/files
 if [ "$(stat -c %u mount/files)" != "$3" ]; then
   chown 0:0 mount/files
