@@ -13,9 +13,10 @@
 //! A canary instead starts in all data centers at once. When the spec takes on the canary's template, the canary
 //! replaces all old instances at once.
 
+mod members;
+
 use std::collections::BTreeMap;
 
-use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_api::instances::{
     ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
     UPDATED,
@@ -24,10 +25,9 @@ use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
-/// How long a rolling update waits for lagging members, before it also restarts the members that cannot commit.
-const STALL_MIN: SignedDuration = SignedDuration::from_secs(30);
+pub(crate) use self::members::update_member_addresses;
 
 /// What one host last reported about an application's instances, and whether the host's gateway has the current routing
 /// table.
@@ -291,31 +291,6 @@ pub(crate) fn update_endpoints(
     status.endpoints = endpoints;
 }
 
-/// Updates the address of each member to the Pod that its host reports. A member needs its peers before it can become
-/// ready, so any Pod with an address counts. Without such a Pod, the previous address is kept.
-pub(crate) fn update_member_addresses(
-    status: &mut ApplicationStatus,
-    hosts: &BTreeMap<DcId, Vec<HostState>>,
-) {
-    let Some(set) = &mut status.members else {
-        return;
-    };
-
-    for member in &mut set.routes.members {
-        let pod_address = hosts
-            .values()
-            .flatten()
-            .filter(|host| member.host.as_ref() == Some(&host.name))
-            .flat_map(|host| host.instances.values())
-            .map(|report| report.address.ip())
-            .find(|address| !address.is_unspecified());
-
-        if let Some(address) = pod_address {
-            member.address = Some((address, POD_MEMBER_PORT).into());
-        }
-    }
-}
-
 struct Rollout<'a> {
     all_hosts: &'a BTreeMap<DcId, Vec<HostState>>,
     application: &'a Application,
@@ -373,88 +348,6 @@ impl Rollout<'_> {
             Some(set) if set.revision == self.revision => self.not_ready(dc, set, hosts),
             _ => self.step(dc, state, hosts),
         }
-    }
-
-    /// Advances the rolling update of an application's members, each of which restarts in place. Returns the status and
-    /// reason for the application's condition, or `None` if all reporting members run the revision and have caught up.
-    ///
-    /// A member stops only while all others have caught up, unless stopping the member cannot make matters worse: the
-    /// cluster has never started, the member has crashed, or the member has not served for a while, as with a full volume.
-    fn replace_members(
-        &self,
-        states: &mut BTreeMap<DcId, DataCenterInstances>,
-    ) -> Option<(ConditionStatus, String)> {
-        let status = &self.application.status;
-        let volume = |dc: &DcId| {
-            let mut members = status.members.as_ref()?.routes.members.iter();
-            Some(members.find(|member| member.dc == *dc)?.volume)
-        };
-        let report = |dc: &DcId| {
-            let set = states.get(dc)?.serving;
-            let report = self.all_hosts.get(dc)?.first()?.instances.get(&set.first)?;
-
-            // A process that still runs on a replaced volume is about to stop, however healthy that process is.
-            let member = report.member.as_ref();
-            let is_replaced = member.is_some_and(|member| Some(member.volume) != volume(dc));
-            (report.revision == set.revision && !is_replaced).then_some(report)
-        };
-        let health = |dc: &DcId| Some(&report(dc)?.member.as_ref()?.health);
-        let can_commit = |dc: &DcId| health(dc).is_some_and(|health| health.serves(false));
-        let lagging_other = |own: &DcId| {
-            states
-                .keys()
-                .find(|dc| *dc != own && !report(dc).is_some_and(|report| report.ready))
-        };
-
-        let is_new = !status
-            .members
-            .as_ref()
-            .is_some_and(|set| set.is_initialized);
-        let has_waited = self
-            .previous
-            .is_some_and(|condition| condition.since + STALL_MIN < self.now);
-        let updated_can_commit = states
-            .iter()
-            .all(|(dc, state)| state.serving.revision != self.revision || can_commit(dc));
-        let is_stalled = has_waited && (updated_can_commit || !states.keys().any(can_commit));
-        let may_stop = |dc: &DcId| {
-            let has_crashed =
-                report(dc).is_some_and(|report| report.failure.is_some()) && !can_commit(dc);
-            is_new
-                || has_crashed
-                || lagging_other(dc).is_none()
-                || is_stalled && health(dc).is_some() && !can_commit(dc)
-        };
-
-        let outdated = || {
-            states
-                .iter()
-                .filter(|(_, state)| state.serving.revision != self.revision)
-                .map(|(dc, _)| dc)
-        };
-        // The writer restarts last, so that applications see only one change of the writer.
-        let next = outdated()
-            .filter(|dc| may_stop(dc))
-            .min_by_key(|dc| health(dc).is_some_and(|health| health.writer));
-        if let Some(dc) = next.cloned() {
-            states.get_mut(&dc)?.serving.revision = self.revision;
-            return Some((
-                ConditionStatus::Unknown,
-                format!("replacing the instances in {dc}"),
-            ));
-        }
-
-        let starting = states
-            .iter()
-            .filter(|(_, state)| state.serving.revision == self.revision)
-            .find_map(|(dc, state)| self.not_ready(dc, state.serving, self.all_hosts.get(dc)?));
-        starting.or_else(|| {
-            let lagging = lagging_other(outdated().next()?)?;
-            Some((
-                ConditionStatus::Unknown,
-                format!("the update waits until the member in {lagging} has caught up"),
-            ))
-        })
     }
 
     /// Describes the host that `set` lacks for its singletons or its volume. Without that host, the set has no instance

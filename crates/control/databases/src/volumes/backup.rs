@@ -81,8 +81,8 @@ impl Workflow for BackupVolumeWorkflow {
         match step {
             BackupStep::BackUp => {
                 // Replaced copies come first, so that the new backups are the latest ones of both resources.
-                if archive_replaced::<ReplicatedVolumeSpec>(ctx, params, operation).await?
-                    || archive_replaced::<BucketSpec>(ctx, params, operation).await?
+                if archive_leftover::<ReplicatedVolumeSpec>(ctx, params, operation).await?
+                    || archive_leftover::<BucketSpec>(ctx, params, operation).await?
                 {
                     return Ok(Progress::Waiting);
                 }
@@ -137,7 +137,7 @@ async fn admit<K: BucketBacked>(ctx: &Context, params: &BackupVolume) -> ApiResu
 
 /// Advances the backup of a copy that a restore has replaced, but has failed to archive. Returns whether there is such a
 /// copy.
-async fn archive_replaced<K: BucketBacked>(
+async fn archive_leftover<K: BucketBacked>(
     ctx: &mut Context,
     params: &BackupVolume,
     operation: &mut Operation,

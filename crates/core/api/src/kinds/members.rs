@@ -16,6 +16,8 @@ const VOLUME_MIB_MAX: u64 = 4 << 20;
 const PORTS_MAX: usize = 16;
 const BINDINGS_MAX: usize = 32;
 const BINDING_BYTES_MAX: usize = 512;
+/// What may follow `$(` in a binding.
+const BINDING_VALUES: [&str; 4] = ["HOST)", "USER)", "PASSWORD)", "NAME)"];
 const USES_MAX: usize = 16;
 /// The lowest port on which a process without privileges can listen.
 const PORT_MIN: u64 = 1_024;
@@ -69,6 +71,13 @@ pub(super) fn validate_member_set(field: &str, members: &MemberSetSpec, errors: 
                 && !value.contains('\0'),
             &format!("{field}.{name}"),
             "needs a name of A-Z, 0-9 and '_', and at most 512 bytes without NUL",
+        );
+
+        let mut references = value.split("$(").skip(1);
+        errors.require(
+            references.all(|rest| BINDING_VALUES.iter().any(|known| rest.starts_with(known))),
+            &format!("{field}.{name}"),
+            "can refer only to $(HOST), $(USER), $(PASSWORD) and $(NAME)",
         );
     }
 }
