@@ -2,6 +2,7 @@
 //!
 //! This is a small program of its own, because each such Pod copies the launcher into the application's container.
 
+mod container;
 mod install;
 mod server;
 
@@ -13,8 +14,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::getppid;
 
-const USAGE: &str =
-    "usage: dujiang-launcher install | serve | exec PARENT_PID PROGRAM [ARGUMENT...]";
+const USAGE: &str = "usage: dujiang-launcher install | serve [VOLUME] | sweep | exec PARENT_PID PROGRAM [ARGUMENT...]";
 /// The exit code of a command that cannot be started, as in a shell.
 const EXIT_NOT_STARTED: u8 = 127;
 
@@ -24,7 +24,9 @@ fn main() -> ExitCode {
 
     let result = match arguments[..] {
         ["install"] => install::install(),
-        ["serve"] => server::serve(),
+        ["serve"] => server::serve(None),
+        ["serve", volume] => server::serve(Some(volume)),
+        ["sweep"] => container::sweep(),
         ["exec", parent, program, ref args @ ..] => exec(parent, program, args),
         _ => Err(io::Error::other(USAGE)),
     };

@@ -9,13 +9,14 @@ use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use dujiang_launcher::{
-    CommandKind, Order, Outcome, PROGRAM_UID, SOCKET, Start, installed_command,
-};
+use dujiang_launcher::{CommandKind, Order, Outcome, SOCKET, Start, installed_command};
 use dujiang_service::watchdog;
+use nix::sys::prctl::set_dumpable;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
+
+use crate::container::{kill_other_processes, lock_volume, start_sweeper};
 
 /// The most bytes that are kept of each output stream of a script.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
@@ -25,16 +26,17 @@ static HAS_PROGRAM: AtomicBool = AtomicBool::new(false);
 static DEADLINE_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Serves the sidecar until the program has ended, or until SIGTERM arrives before the program has started.
-pub(crate) fn serve() -> io::Result<()> {
-    // Anywhere else, `kill_other_processes` would end processes that have nothing to do with the Pod.
-    if geteuid().as_raw() != PROGRAM_UID {
-        return Err(io::Error::other("the launcher runs only in a Pod"));
-    }
-    kill_other_processes();
+/// `volume` is the directory of a member's volume.
+pub(crate) fn serve(volume: Option<&str>) -> io::Result<()> {
+    // The program has the same user, and could otherwise disarm the lease's timer through `ptrace`.
+    set_dumpable(false)?;
+    kill_other_processes()?;
+    let _lock = volume.map(lock_volume).transpose()?;
 
     // The threads inherit this mask, so only this thread receives the signal.
     let termination = SigSet::from(Signal::SIGTERM);
     termination.thread_block()?;
+    let _sweeper = start_sweeper()?;
 
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(SOCKET)?)?;
     thread::spawn(move || {
@@ -53,12 +55,6 @@ pub(crate) fn serve() -> io::Result<()> {
     }
 }
 
-/// Kills every other process of this container. The Pod's other containers have other users.
-fn kill_other_processes() {
-    // It fails only if there is no other process.
-    let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
-}
-
 fn serve_connection(stream: &UnixStream) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     let start: Start = read_message(&mut reader)?;
@@ -75,7 +71,7 @@ fn serve_connection(stream: &UnixStream) -> io::Result<()> {
         return Err(io::Error::other("the program is already running"));
     }
     let result = run_program(&start, deadline_ms, reader);
-    kill_other_processes();
+    kill_other_processes()?;
 
     let outcome = result.unwrap_or_else(|error| {
         eprintln!("error: cannot run the program: {error}");
