@@ -9,6 +9,7 @@ mod garbage;
 mod logs;
 mod manifests;
 mod pods;
+mod probes;
 mod reconciler;
 mod stateful;
 mod watcher;

@@ -6,11 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dujiang_api::bindings::BINDINGS_FILE;
-use dujiang_api::member_set::MemberReport;
 use dujiang_api::process::{ProcessType, WORKER_MIN_READY};
 use dujiang_api::report::InstanceReport;
-use dujiang_service::process::HEADER_REPORT;
-use dujiang_types::tolerant;
 use futures_util::future::{OptionFuture, join_all};
 use kube::ResourceExt as _;
 use serde_json::Value;
@@ -26,7 +23,8 @@ use crate::manifests::{
     APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, namespace_of,
 };
 use crate::pods::{self, Pod, SingletonPod};
-use crate::stateful::Member;
+use crate::probes::{Reports, probe, reports_without_cluster};
+use crate::stateful::{Member, would_shrink};
 use crate::watcher::PodWatcher;
 use crate::workload::Workload;
 
@@ -34,12 +32,9 @@ use crate::workload::Workload;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unchanged objects are applied again, which reverts manual edits.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The annotation of a Pod with a hash of its bindings.
 const BINDINGS_ANNOTATION: &str = "dujiang/bindings";
-
-type Reports = BTreeMap<String, InstanceReport>;
 
 /// A handle of the background task that reconciles this host's Kubernetes objects. Dropping the handle leaves the Pods
 /// running for the next agent.
@@ -170,18 +165,16 @@ impl Reconciler {
             }
 
             last_error = result.as_ref().err().cloned();
-            reports.send_replace(result.unwrap_or_else(|error| {
-                self.cluster = None;
-                self.watcher = None;
-                let unknown = |workload: &Workload| {
-                    pods::without_pod(format!("unknown: {error}"), workload.set.revision)
-                };
-                state
-                    .workloads
-                    .iter()
-                    .flat_map(|workload| names(workload).map(|name| (name, unknown(workload))))
-                    .collect()
-            }));
+            let current = match result {
+                Ok(current) => current,
+                Err(error) => {
+                    self.cluster = None;
+                    self.watcher = None;
+                    let previous = reports.borrow().clone();
+                    reports_without_cluster(&self.client, &state, previous, &error).await
+                }
+            };
+            reports.send_replace(current);
 
             let pods_changed = OptionFuture::from(self.watcher.as_mut().map(PodWatcher::changed));
             tokio::select! {
@@ -228,7 +221,7 @@ impl Reconciler {
 
             // One application's invalid object must not hold up the others.
             for object in objects.iter().filter(|object| !known.contains(object)) {
-                if let Err(error) = cluster.apply(object).await {
+                if let Err(error) = apply_object(cluster, state, object).await {
                     self.errors
                         .insert(text(object, "/metadata/name").to_owned(), error);
                 }
@@ -263,7 +256,8 @@ impl Reconciler {
                     && label(REVISION_LABEL) == Some(revision.as_str())
             });
             instances.extend(
-                names(workload)
+                workload
+                    .instance_names()
                     .zip(own.map(Some).chain(std::iter::repeat(None)))
                     .map(|(name, pod)| (name, pod, workload)),
             );
@@ -394,11 +388,21 @@ impl Reconciler {
     }
 }
 
-fn names(workload: &Workload) -> impl Iterator<Item = String> {
-    workload
-        .numbers
-        .clone()
-        .map(|number| format!("{}-{number}", workload.name))
+/// Applies one object, but leaves a larger claim as it is.
+async fn apply_object(
+    cluster: &Cluster,
+    state: &DesiredState,
+    object: &Value,
+) -> Result<(), ClusterError> {
+    let kind = text(object, "/kind");
+    if kind == "PersistentVolumeClaim" {
+        let claims = cluster.list(kind, &state.selector()).await?;
+        if claims.iter().any(|stored| would_shrink(object, stored)) {
+            return Ok(());
+        }
+    }
+
+    cluster.apply(object).await
 }
 
 /// Changes an annotation of a Pod whenever its bindings name other members. The kubelet then updates the Pod's files at
@@ -417,43 +421,4 @@ async fn refresh_bindings(cluster: &Cluster, pod: &Pod, workload: &Workload) {
         // After a failure, the next reconciliation tries again.
         let _ = cluster.annotate(pod, BINDINGS_ANNOTATION, &hash).await;
     }
-}
-
-/// Calls a Pod's `/readyz` and records the result in `report`. The agent probes Pods itself, because the kubelet has no
-/// client certificate. With a `refusal` of its objects, the instance is not ready in any case.
-async fn probe(
-    client: &reqwest::Client,
-    name: String,
-    mut report: InstanceReport,
-    refusal: Option<ClusterError>,
-) -> (String, InstanceReport) {
-    if !report.address.ip().is_unspecified() && report.address.port() != 0 {
-        let response = client
-            .get(format!("https://{}/readyz", report.address))
-            .timeout(PROBE_TIMEOUT)
-            .send()
-            .await
-            .ok();
-
-        report.member = response.as_ref().and_then(member_report);
-        report.ready = response.is_some_and(|response| response.status().is_success());
-        report.failure.take_if(|_| report.ready);
-
-        let result = match &report.member {
-            _ if report.ready => "ready",
-            Some(member) if !member.health.reason.is_empty() => &member.health.reason,
-            _ => "the readiness probe fails",
-        };
-        report.note = format!("{}, {result}", report.note);
-    }
-
-    if let Some(refusal) = refusal {
-        report.ready = false;
-        report.failure = Some(refusal.to_string());
-    }
-    (name, report)
-}
-
-fn member_report(response: &reqwest::Response) -> Option<Box<MemberReport>> {
-    tolerant::from_slice(response.headers().get(HEADER_REPORT)?.as_bytes()).ok()
 }

@@ -23,6 +23,22 @@ use crate::workload::Workload;
 pub(crate) const APPLICATION_UID_LABEL: &str = "dujiang.io/application-uid";
 /// The label of a `PersistentVolumeClaim` with the number of the member's volume.
 pub(crate) const VOLUME_LABEL: &str = "dujiang.io/volume";
+/// The label of a `PersistentVolumeClaim` with its requested size in MiB.
+const SIZE_LABEL: &str = "dujiang.io/size-mib";
+
+/// Whether applying the claim `desired` would shrink the claim `stored`, which Kubernetes refuses. That happens when a
+/// rollout has enlarged a volume, and is then undone.
+pub(crate) fn would_shrink(desired: &Value, stored: &Value) -> bool {
+    let size_mib = |claim: &Value| {
+        claim["metadata"]["labels"][SIZE_LABEL]
+            .as_str()?
+            .parse::<u32>()
+            .ok()
+    };
+
+    desired["metadata"]["name"] == stored["metadata"]["name"]
+        && size_mib(desired) < size_mib(stored)
+}
 
 /// The member of a clustered application that a host runs.
 #[derive(Debug, Clone, Copy)]
@@ -68,6 +84,7 @@ impl<'a> Member<'a> {
             "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": format!("{}Mi", self.volume_mib)}}}});
         claim["metadata"]["labels"][APPLICATION_UID_LABEL] = self.routes.uid.as_str().into();
         claim["metadata"]["labels"][VOLUME_LABEL] = self.volume().to_string().into();
+        claim["metadata"]["labels"][SIZE_LABEL] = self.volume_mib.to_string().into();
 
         // With the default policy, a Pod that never becomes ready would block its own rollback.
         let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": {
@@ -102,6 +119,10 @@ impl<'a> Member<'a> {
                 ],
             );
         }
+        push(
+            &mut pod["containers"][PROGRAM]["command"],
+            [MOUNT_PATH.into()],
+        );
         push(
             &mut pod["containers"][SIDECAR]["command"],
             [format!("--member-volume={}", self.volume()).into()],

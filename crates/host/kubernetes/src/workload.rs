@@ -66,6 +66,12 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// The names of the workload's instances, such as `shop-0`.
+    pub fn instance_names(&self) -> impl Iterator<Item = String> {
+        let numbers = self.numbers.clone();
+        numbers.map(|number| format!("{}-{number}", self.name))
+    }
+
     /// The singleton that this workload runs, if any.
     pub fn singleton(&self) -> Option<SingletonProcess> {
         self.template.singleton.then(|| SingletonProcess {

@@ -56,9 +56,8 @@ impl Pods {
             ..InstanceReport::waiting_for(dependency, no_pod, workload.set.revision)
         };
 
-        for number in workload.numbers.clone() {
-            self.refused
-                .insert(format!("{}-{number}", workload.name), report.clone());
+        for name in workload.instance_names() {
+            self.refused.insert(name, report.clone());
         }
     }
 
