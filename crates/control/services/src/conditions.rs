@@ -92,6 +92,25 @@ pub(crate) fn ready(
     }
 }
 
+/// Withdraws a positive verdict while most members are silent. An engine can take seconds to notice that it has lost
+/// its majority. `survivor` is the index of the member that operators have allowed to serve alone.
+pub(crate) fn require_majority(
+    ready: Verdict,
+    members: &[ServiceMember],
+    survivor: Option<usize>,
+) -> Verdict {
+    let is_silent = |member: &&ServiceMember| member.state == ServiceMemberState::Unknown;
+    let silent: Vec<&ServiceMember> = members.iter().filter(is_silent).collect();
+    let may_be_alone = survivor
+        .and_then(|index| members.get(index))
+        .is_some_and(|member| !is_silent(&member));
+
+    if ready.0 == ConditionStatus::True && 2 * silent.len() > members.len() && !may_be_alone {
+        return (ConditionStatus::Unknown, fault(silent[0]));
+    }
+    ready
+}
+
 /// Judges whether the service survives the loss of a data center, and says what a failure can lose.
 pub(crate) fn replicated(members: &[ServiceMember], loss: &ServiceLoss) -> Verdict {
     if members.len() < 2 {
@@ -118,6 +137,16 @@ mod tests {
 
     use super::*;
 
+    fn member(state: ServiceMemberState) -> ServiceMember {
+        ServiceMember {
+            name: "orders-0".to_owned(),
+            dc: "a".parse().unwrap(),
+            host: None,
+            state,
+            reason: String::new(),
+        }
+    }
+
     #[test]
     fn is_ready_only_if_a_member_admits_applications() {
         for (states, single_writer, is_initialized, expected) in [
@@ -139,16 +168,22 @@ mod tests {
             ),
             ([Unknown, Unknown, NotReady], true, true, False),
         ] {
-            let members = states.map(|state| ServiceMember {
-                name: "orders-0".to_owned(),
-                dc: "a".parse().unwrap(),
-                host: None,
-                state,
-                reason: String::new(),
-            });
-
-            let (status, _) = ready(&members, single_writer, is_initialized);
+            let (status, _) = ready(&states.map(member), single_writer, is_initialized);
             assert_eq!(status, expected, "{states:?}");
+        }
+    }
+
+    #[test]
+    fn one_member_of_three_counts_only_after_a_recovery() {
+        for (states, survivor, expected) in [
+            ([Ready, Unknown, Ready], None, True),
+            ([Unknown, Unknown, Ready], None, ConditionStatus::Unknown),
+            ([Unknown, Unknown, Ready], Some(0), ConditionStatus::Unknown),
+            ([Unknown, Unknown, Ready], Some(2), True),
+        ] {
+            let (status, _) =
+                require_majority((True, String::new()), &states.map(member), survivor);
+            assert_eq!(status, expected, "{states:?} {survivor:?}");
         }
     }
 }

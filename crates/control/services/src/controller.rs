@@ -183,6 +183,8 @@ fn status(
             set.is_some_and(|set| set.is_initialized),
         ),
     };
+    let survivor = set.and_then(|set| Some(set.recovery?.survivor));
+    let ready = conditions::require_majority(ready, &members, survivor);
     let replicated = if members.is_empty() {
         ready.clone()
     } else {
@@ -200,7 +202,7 @@ fn status(
             ),
             _ => (
                 ConditionStatus::Unknown,
-                "no member has applied the accounts and parameters yet".to_owned(),
+                "no ready member has confirmed the accounts and parameters".to_owned(),
             ),
         };
 
