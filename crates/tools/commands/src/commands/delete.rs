@@ -115,7 +115,7 @@ async fn preview(client: &Client, kind: &KindInfo, reference: &str) -> Result<bo
     }
 
     eprintln!(
-        "Deleted with {key}, and restorable for {} hours:",
+        "Deleting {key} also deletes these parts, which stay restorable for {} hours:",
         dependents.retention_hours
     );
     for part in &dependents.parts {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::command::{CommandOutput, ExecCommand};
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
-use dujiang_client::{Client, Method};
+use dujiang_client::{Client, Error, Method};
 use dujiang_types::{AppId, Failure, OperationId, parse_duration};
 use tokio::time::sleep;
 
@@ -14,6 +14,7 @@ use crate::operations;
 use crate::output::Format;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const THROTTLED_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ExecArgs {
@@ -83,8 +84,13 @@ async fn print_output(client: &Client, path: &str, name: &str) -> Result<(), Fai
     loop {
         sleep(POLL_INTERVAL).await;
 
-        // The command survives a restart of the control plane.
-        let (operation, output) = match fetch(client, path, name).await {
+        // The command survives a restart of the control plane, and the caller's rate limit.
+        let result = fetch(client, path, name).await;
+        if matches!(&result, Err(error) if error.status() == Some(429)) {
+            sleep(THROTTLED_DELAY).await;
+            continue;
+        }
+        let (operation, output) = match result.map_err(Failure::from) {
             Err(failure) if failure.is_unreachable() => continue,
             result => result?,
         };
@@ -105,7 +111,7 @@ async fn fetch(
     client: &Client,
     path: &str,
     name: &str,
-) -> Result<(Operation, CommandOutput), Failure> {
+) -> Result<(Operation, CommandOutput), Error> {
     let operation = client.get(&format!("/v1/operations/{name}")).await?;
     Ok((operation, client.get(&format!("{path}/output")).await?))
 }
