@@ -363,3 +363,28 @@ async fn uploads_and_queued_runs_are_charged_to_the_authorized_tenant() {
         assert_eq!(upload(&path).await.status(), expected, "{number}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn new_published_port_needs_approval_in_every_zone() {
+    let platform = Box::pin(Platform::start("127.0.11.229")).await;
+    let member = platform.user("li", "member@emei/web/dev").await;
+    let approver = platform.user("wang", "approver").await;
+    let uploader = platform.uploader(&member, DEV).await;
+
+    let mut broker = project();
+    broker["data_centers"] = json!(["a"]);
+    broker["members"] = json!({"volume_mib": 64, "scripts": {"status": ["status"]},
+        "ports": {"mqtt": {"port": 1883, "published": 10_883}}});
+    let release = platform.build(uploader, DEV, &broker).await;
+    let requested =
+        expect_awaiting(platform.promote(&member, DEV, "rollout", &release).await).await;
+
+    let approved = approver.request(Method::POST, &approval(&requested));
+    platform.complete(approved.send().await.unwrap()).await;
+
+    broker["env"] = json!({"VERSION": "2"});
+    let release = platform.build(uploader, DEV, &broker).await;
+    let started = platform.promote(&member, DEV, "rollout", &release).await;
+    platform.complete(started).await;
+}

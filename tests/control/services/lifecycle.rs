@@ -173,6 +173,9 @@ async fn deleted_service_keeps_its_volumes_until_it_is_purged() {
     assert!(assignment.applications.is_empty() && assignment.secrets.is_empty());
     assert!(assignment.platform.purged_units.is_empty());
 
+    // The members return with the scripts of the current class.
+    let changed_class = server.put(CLASS, &class("serve-2")).await;
+
     // A new placement would now prefer the host `a`.
     hosts
         .run(server, "cordon-host", json!({"host": "a2"}))
@@ -185,6 +188,10 @@ async fn deleted_service_keeps_its_volumes_until_it_is_purged() {
         )
         .await;
     platform.until_updated().await;
+    assert_eq!(
+        platform.service().spec.class_generation,
+        changed_class["metadata"]["generation"].as_u64()
+    );
     assert_eq!(platform.members().routes, routes);
     assert!(platform.members().is_initialized);
     assert_eq!(server.get(&platform.path("secrets")).await["spec"], secrets);

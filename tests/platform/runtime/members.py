@@ -17,6 +17,8 @@ from cluster import DATA_CENTERS, EXIT_FAILED, FAR, IMAGE, NEAR, dujiang, frozen
 PYTHON = "/usr/bin/python3"
 CENSUS_INTERVAL = 0.05
 WRITE_INTERVAL = 0.2
+# The last arguments of the programs of `scheduler`.
+SINGLETONS = ["single-web", "single-worker", "single-helper"]
 
 
 @contextlib.contextmanager
@@ -45,14 +47,21 @@ def delete_pod(application, host, *options):
 
 @functools.cache
 def scheduler():
-    """Has a web process and a worker, which are both singletons. The last argument of each program is its name."""
-    worker = {"command": [PYTHON, "-c", "import signal; signal.pause()", "single-worker"], "singleton": True}
+    """Has a web process and a worker, which are both singletons. The worker has a child in another session."""
+    helper = [PYTHON, "-c", "import signal; signal.pause()", "single-helper"]
+    script = f"import signal, subprocess; subprocess.Popen({helper}, start_new_session=True); signal.pause()"
+    worker = {"command": [PYTHON, "-c", script, "single-worker"], "singleton": True}
     command = [PYTHON, "-u", "http_fixture.py", "single-web"]
     return Application("scheduler", data_centers=DATA_CENTERS, command=command, singleton=True, processes={"beat": worker}).start()
 
 
-def programs(name):
-    return cluster.find_processes(lambda _, arguments: arguments[0] == PYTHON and name in arguments)
+def programs(*names):
+    return cluster.find_processes(lambda _, arguments: arguments[0] == PYTHON and set(names) & set(arguments))
+
+
+def shims():
+    """The processes through which the container runtime stops containers."""
+    return cluster.find_processes(lambda _, arguments: "containerd-shim" in arguments[0])
 
 
 class Singletons(unittest.TestCase):
@@ -63,7 +72,7 @@ class Singletons(unittest.TestCase):
         # The count includes stopped processes, which could continue at any moment.
         counts = set()
         self.addCleanup(lambda: self.assertEqual(max(counts), 1, "the most copies of one singleton that existed at once"))
-        self.enterContext(repeating(lambda: counts.update(len(programs(name)) for name in ["single-web", "single-worker"]), CENSUS_INTERVAL))
+        self.enterContext(repeating(lambda: counts.update(len(programs(name)) for name in SINGLETONS), CENSUS_INTERVAL))
 
     def wait_for_holder(self, accept):
         def observe():
@@ -108,13 +117,13 @@ class Singletons(unittest.TestCase):
 
     def test_kernel_kills_the_singletons_of_a_stalled_machine(self):
         def is_in_pod(_, arguments):
-            return arguments[0].startswith("/dujiang/launcher/") or "containerd-shim" in arguments[0] or "--singleton" in "".join(arguments)
+            return arguments[0].startswith("/dujiang/launcher/") and "serve" in arguments or "--singleton" in "".join(arguments)
 
         self.addCleanup(cluster.wait_control)
-        old = programs("single-web") + programs("single-worker")
-        pods = [directory for directory in cluster.find_processes(is_in_pod) if IMAGE]
+        old = programs(*SINGLETONS)
+        pods = cluster.find_processes(is_in_pod) + shims() if IMAGE else []
         with frozen_all(processes_of(self.host) + old + pods):
-            wait_for("the programs to be killed", lambda: set(old) & set(programs("single-web") + programs("single-worker")), lambda left: not left)
+            wait_for("the programs to be killed", lambda: set(old) & set(programs(*SINGLETONS)), lambda left: not left)
         self.wait_for_holder(lambda _: True)
 
     def test_replacement_of_a_deleted_pod_waits_for_its_turn(self):
@@ -123,9 +132,18 @@ class Singletons(unittest.TestCase):
         delete_pod(self.application, self.host, "--force")
         wait_for("another instance", self.application.describe, lambda seen: seen["instance"] != before)
 
+    def test_singletons_outlast_the_kubernetes_api(self):
+        def reports():
+            instances = json.loads(dujiang("status", "-A", "-o", "json"))["agents"][self.host]["instances"]
+            return [report for name, report in instances.items() if name.startswith(self.application.id)]
+
+        with frozen_all(cluster.find_processes(lambda _, arguments: arguments[0] == "kube-apiserver")):
+            seen = wait_for("the agent to notice", reports, lambda seen: all("Kubernetes:" in report["note"] for report in seen))
+            self.assertEqual([report["ready"] for report in seen], [True, True])
+
     # A skipped test would count as not run.
     if not IMAGE:
-        del test_replacement_of_a_deleted_pod_waits_for_its_turn
+        del test_replacement_of_a_deleted_pod_waits_for_its_turn, test_singletons_outlast_the_kubernetes_api
 
 
 @functools.cache
@@ -149,6 +167,11 @@ def registry():
 @functools.cache
 def registry_client():
     return Application("lookup", NEAR, uses={registry().name: None}).start()
+
+
+def is_ancestor(ancestor, process):
+    parent = process.with_name((process / "stat").read_text().rsplit(")", 1)[1].split()[1])
+    return parent == ancestor or parent.exists() and is_ancestor(ancestor, parent)
 
 
 def encode(text):
@@ -240,3 +263,18 @@ class Members(unittest.TestCase):
         with frozen_all(before):
             self.wait_for_writes()
             wait_for("another server", lambda: servers(index), lambda seen: seen and seen != before)
+
+    def test_replacement_of_a_deleted_pod_waits_for_the_volume(self):
+        """The old server cannot be stopped, and Kubernetes starts another Pod on its volume."""
+        index = DATA_CENTERS.index(FAR)
+        before = servers(index)
+        shim = next(shim for shim in shims() if is_ancestor(shim, before[0]))
+
+        with frozen_all([shim]):
+            delete_pod(registry(), FAR, "--force")
+            wait_for("the new Pod to wait", lambda: "still uses the volume" in dujiang("app", "logs", "registry", "-n", "200"))
+            self.assertEqual(servers(index), before)
+        wait_for("another server", lambda: servers(index), lambda seen: seen and seen != before)
+
+    if not IMAGE:
+        del test_replacement_of_a_deleted_pod_waits_for_the_volume

@@ -76,6 +76,7 @@ async fn start_sidecar(
         },
         process_type: ProcessType::Web,
         member_volume: None,
+        singleton: None,
         launch: Some(Launch {
             workdir: dir.clone(),
             settings: dir,

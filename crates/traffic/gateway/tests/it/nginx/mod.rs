@@ -53,6 +53,7 @@ fn sidecar_options(fixture: &Fixture, listen: SocketAddr, dir: &Path) -> Options
         },
         process_type: ProcessType::Web,
         member_volume: None,
+        singleton: None,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: dir.to_owned(),
