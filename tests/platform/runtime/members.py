@@ -67,6 +67,7 @@ def shims():
 class Singletons(unittest.TestCase):
     def setUp(self):
         self.application = scheduler()
+        wait_for("all programs", lambda: len(programs(*SINGLETONS)) == len(SINGLETONS))
         self.host = self.wait_for_holder(lambda _: True)
 
         # The count includes stopped processes, which could continue at any moment.
@@ -124,7 +125,7 @@ class Singletons(unittest.TestCase):
         pods = cluster.find_processes(is_in_pod) + shims() if IMAGE else []
         with frozen_all(processes_of(self.host) + old + pods):
             wait_for("the programs to be killed", lambda: set(old) & set(programs(*SINGLETONS)), lambda left: not left)
-        self.wait_for_holder(lambda _: True)
+        wait_for("a new instance", self.application.describe)
 
     def test_replacement_of_a_deleted_pod_waits_for_its_turn(self):
         """After a forced deletion, Kubernetes starts another Pod although the old Pod still runs."""
@@ -137,9 +138,14 @@ class Singletons(unittest.TestCase):
             instances = json.loads(dujiang("status", "-A", "-o", "json"))["agents"][self.host]["instances"]
             return [report for name, report in instances.items() if name.startswith(self.application.id)]
 
+        def count_ready(note):
+            return sum(report["ready"] and report["note"].startswith(note) for report in reports())
+
+        wait_for("ready Pods", lambda: count_ready("Pod ") == 2)
+        before = programs(*SINGLETONS)
         with frozen_all(cluster.find_processes(lambda _, arguments: arguments[0] == "kube-apiserver")):
-            seen = wait_for("the agent to notice", reports, lambda seen: all("Kubernetes:" in report["note"] for report in seen))
-            self.assertEqual([report["ready"] for report in seen], [True, True])
+            wait_for("ready Pods without the API", lambda: count_ready("Kubernetes:") == 2)
+        self.assertEqual(programs(*SINGLETONS), before)
 
     # A skipped test would count as not run.
     if not IMAGE:

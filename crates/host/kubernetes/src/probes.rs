@@ -1,7 +1,7 @@
 //! Observes the readiness of Pods directly, without the Kubernetes API.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_api::member_set::MemberReport;
 use dujiang_api::process::ProcessType;
@@ -19,6 +19,9 @@ use crate::pods;
 use crate::workload::Workload;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a Pod that has stopped being ready is still probed without the Kubernetes API. Later, its address may belong
+/// to another Pod.
+const ADDRESS_TTL: Duration = Duration::from_secs(30);
 
 /// The report of each instance, by its name.
 pub(crate) type Reports = BTreeMap<String, InstanceReport>;
@@ -62,12 +65,27 @@ fn member_report(response: &reqwest::Response) -> Option<Box<MemberReport>> {
     tolerant::from_slice(response.headers().get(HEADER_REPORT)?.as_bytes()).ok()
 }
 
-/// The reports while the Kubernetes API fails with `error`. An instance stays ready for as long as its Pod answers every
-/// probe. Otherwise an outage of the API would make the control plane take a healthy singleton from its host.
+/// The last report of each instance that was ready recently, and the time of that report.
+#[derive(Debug, Default)]
+pub(crate) struct RecentlyReady(BTreeMap<String, (InstanceReport, Instant)>);
+
+impl RecentlyReady {
+    pub(crate) fn record(&mut self, reports: &Reports) {
+        self.0.retain(|_, (_, at)| at.elapsed() < ADDRESS_TTL);
+
+        for (name, report) in reports.iter().filter(|(_, report)| report.ready) {
+            self.0
+                .insert(name.clone(), (report.clone(), Instant::now()));
+        }
+    }
+}
+
+/// The reports while the Kubernetes API fails with `error`. An instance stays ready for as long as its Pod answers
+/// probes. Otherwise an outage of the API would make the control plane take a healthy singleton from its host.
 pub(crate) async fn reports_without_cluster(
     client: &reqwest::Client,
     state: &DesiredState,
-    mut previous: Reports,
+    recent: &RecentlyReady,
     error: &ClusterError,
 ) -> Reports {
     let mut probes = Vec::new();
@@ -75,9 +93,11 @@ pub(crate) async fn reports_without_cluster(
         let revision = workload.set.revision;
 
         for name in workload.instance_names() {
-            let last = previous
-                .remove(&name)
-                .filter(|last| last.ready && last.revision == revision);
+            let last = recent
+                .0
+                .get(&name)
+                .map(|(last, _)| last.clone())
+                .filter(|last| last.revision == revision);
             probes.push(async move {
                 let confirmed = match last {
                     Some(last) => confirm(client, workload, last, error).await,

@@ -23,7 +23,7 @@ use crate::manifests::{
     APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, namespace_of,
 };
 use crate::pods::{self, Pod, SingletonPod};
-use crate::probes::{Reports, probe, reports_without_cluster};
+use crate::probes::{RecentlyReady, Reports, probe, reports_without_cluster};
 use crate::stateful::{Member, would_shrink};
 use crate::watcher::PodWatcher;
 use crate::workload::Workload;
@@ -152,6 +152,7 @@ impl Reconciler {
         is_applied: watch::Sender<bool>,
     ) {
         let mut last_error = None;
+        let mut recent = RecentlyReady::default();
         loop {
             let state = states.borrow_and_update().clone();
             let result = self.reconcile(&state).await;
@@ -170,10 +171,10 @@ impl Reconciler {
                 Err(error) => {
                     self.cluster = None;
                     self.watcher = None;
-                    let previous = reports.borrow().clone();
-                    reports_without_cluster(&self.client, &state, previous, &error).await
+                    reports_without_cluster(&self.client, &state, &recent, &error).await
                 }
             };
+            recent.record(&current);
             reports.send_replace(current);
 
             let pods_changed = OptionFuture::from(self.watcher.as_mut().map(PodWatcher::changed));
