@@ -59,6 +59,16 @@ def programs(*names):
     return cluster.find_processes(lambda _, arguments: arguments[0] == PYTHON and set(names) & set(arguments))
 
 
+def count_copies(name):
+    """Counts the sandboxes or containers that run a program. Until its `exec`, a forked child looks like its parent."""
+    namespaces = set()
+    for directory in programs(name):
+        with contextlib.suppress(OSError):
+            namespaces.add(os.readlink(directory / "ns/mnt"))
+
+    return len(namespaces)
+
+
 def shims():
     """The processes through which the container runtime stops containers."""
     return cluster.find_processes(lambda _, arguments: "containerd-shim" in arguments[0])
@@ -73,7 +83,7 @@ class Singletons(unittest.TestCase):
         # The count includes stopped processes, which could continue at any moment.
         counts = set()
         self.addCleanup(lambda: self.assertEqual(max(counts), 1, "the most copies of one singleton that existed at once"))
-        self.enterContext(repeating(lambda: counts.update(len(programs(name)) for name in SINGLETONS), CENSUS_INTERVAL))
+        self.enterContext(repeating(lambda: counts.update(map(count_copies, SINGLETONS)), CENSUS_INTERVAL))
 
     def wait_for_holder(self, accept):
         def observe():
