@@ -228,10 +228,13 @@ def cut_off(program):
 
 
 def stall(program):
-    """The whole host stops, and continues after the successor has accepted writes."""
+    """The host's processes stop, and continue after the successor has accepted writes.
+
+    PostgreSQL and its guard keep running. If only the guard stopped, the old primary would stay up, although unable to commit.
+    """
     host = program.singleton()["host"]
     with program.in_use():
-        with frozen_all(processes_of(host) + program.processes()):
+        with frozen_all(processes_of(host, lambda arguments: arguments[1:2] != ["guard"]) + program.processes()):
             program.wait_for_successor(host)
         wait_recovered(program)
 
