@@ -1,0 +1,16 @@
+# The only file in this project that knows of Dujiang. See docs/guides/spring-cloud.md.
+name: shop
+owner: sales
+java: { version: 17, opentelemetry: true }
+cpu_millis: 1000
+memory_mib: 768
+start_timeout_s: 600  # twelve JVMs start at once if one machine simulates three data centers
+env:
+  JAVA_TOOL_OPTIONS: -XX:TieredStopAtLevel=1 -XX:+UseSerialGC  # a cheaper start, at the cost of peak throughput
+routes: [{ prefix: / }]
+
+applications:
+  - { name: pricing, module: pricing }
+  - { name: stock, module: stock, database: true, uses: { events: kafka } }
+  - { name: orders, module: orders, database: true, uses: { events: kafka }, services: [stock, pricing] }
+  - { name: gateway, module: gateway, services: [orders, stock], hostnames: [shop.localhost] }

@@ -1,0 +1,3 @@
+package shop.stock;
+
+public record Product(String sku, String name, int grams) {}
