@@ -8,6 +8,7 @@ kind: Settings
 metadata: { name: province }
 spec:
   allow_non_loopback: true
+  time_zone: Asia/Shanghai
 ---
 kind: DataCenter
 metadata: { name: chengdu-1 }

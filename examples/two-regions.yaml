@@ -13,6 +13,7 @@ spec:
   # All data centers share this machine with your other work, so a primary keeps its lease through a stall of 8 s, and a
   # failover takes about 12 s. The default profile, `fast`, fails over in 3 to 8 s. See docs/reference/timing.md.
   timing: patient
+  time_zone: Asia/Shanghai
 ---
 kind: DataCenter
 metadata: { name: chengdu-1 }

@@ -1,15 +1,18 @@
 //! The requests of `dujiang app deploy` on fake hosts: who may upload and roll out, and with which privileges.
 
+use std::fs;
 use std::net::SocketAddr;
 
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_artifact::{pack_layers, pack_source, read_metadata};
 use dujiang_harness::approvals::{approval, expect_awaiting};
 use dujiang_harness::browser::{Browser, signed_in};
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::{TestServer, host, problem};
 use dujiang_harness::tenants::{id, make_cloud};
 use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::project::Project;
 use dujiang_release::release::{ReleaseOrigin, ReleaseSpec};
 use dujiang_types::Code;
 use futures_util::future::select_all;
@@ -96,6 +99,16 @@ impl Platform {
 
     /// Waits until the operation in a response has succeeded.
     async fn complete(&self, response: Response) -> Operation {
+        let finished = self.finish(response).await;
+        assert_eq!(
+            finished.status.state,
+            OperationState::Succeeded,
+            "{finished:?}"
+        );
+        finished
+    }
+
+    async fn finish(&self, response: Response) -> Operation {
         assert!(
             response.status().is_success(),
             "{}",
@@ -110,19 +123,12 @@ impl Platform {
             })
             .await;
 
-        let finished = self
-            .server
+        self.server
             .app()
             .unguarded_snapshot()
             .get::<OperationSpec>(started.id())
             .unwrap()
-            .clone();
-        assert_eq!(
-            finished.status.state,
-            OperationState::Succeeded,
-            "{finished:?}"
-        );
-        finished
+            .clone()
     }
 
     /// Builds a release of `project` as `user`, and returns the release's id.
@@ -387,4 +393,76 @@ async fn new_published_port_needs_approval_in_every_zone() {
     let release = platform.build(uploader, DEV, &broker).await;
     let started = platform.promote(&member, DEV, "rollout", &release).await;
     platform.complete(started).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn dependency_layer_is_reused_only_within_its_scope() {
+    let platform = Box::pin(Platform::start("127.0.11.187")).await;
+    let dir = tempfile::tempdir().unwrap();
+    let single_layer = dir.path().join("package");
+    fs::write(&single_layer, package_of(&project(), &[])).unwrap();
+    fs::create_dir(dir.path().join(".venv")).unwrap();
+    fs::write(dir.path().join(".venv/private.py"), "pass").unwrap();
+
+    let mut package = Vec::new();
+    let mut layer = Vec::new();
+    let metadata = read_metadata(&single_layer).unwrap();
+    pack_layers(
+        dir.path(),
+        &Project::parse("name: web").unwrap(),
+        metadata,
+        &mut package,
+        &mut layer,
+    )
+    .unwrap();
+    platform.hosts.world.state().package = package;
+    platform.hosts.world.state().dependencies.clone_from(&layer);
+    platform
+        .complete(platform.upload(None, "web", DEV).await)
+        .await;
+
+    // Later builds name the layer's digest, but do not have the layer.
+    platform.hosts.world.state().dependencies.clear();
+    platform
+        .complete(platform.upload(None, "web", DEV).await)
+        .await;
+    let path = format!("/v1/releases/web-deploy-2/content?dependencies=true&scope={DEV}");
+    let download = platform
+        .request(None, Method::GET, &path)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(download.bytes().await.unwrap(), layer);
+
+    let foreign = platform
+        .finish(platform.upload(None, "web", "emeishan/web/dev").await)
+        .await;
+    let reason = &foreign.status.events.last().unwrap().reason;
+    assert!(reason.contains("altered"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn maven_uploads_share_a_workspace_only_within_an_environment() {
+    let platform = Box::pin(Platform::start("127.0.11.188")).await;
+    platform.hosts.world.state().package = package_of(&project(), &[]);
+    let workspace = async |file: &str, name: &str, scope: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut source = Vec::new();
+        fs::write(dir.path().join(file), "").unwrap();
+        pack_source(dir.path(), vec![file.to_owned()], &mut source).unwrap();
+
+        let path = format!("/v1/applications/{name}/content?scope={scope}");
+        let upload = platform.request(None, Method::PUT, &path).body(source);
+        platform.complete(upload.send().await.unwrap()).await;
+        platform.hosts.world.state().workspace.clone()
+    };
+
+    let first = workspace("pom.xml", "web", DEV).await;
+    assert_eq!(workspace("pom.xml", "stock", DEV).await, first);
+    assert_eq!(workspace("app.py", "web", DEV).await, None);
+    for scope in [PRODUCTION, "emeishan/web/dev"] {
+        assert_ne!(workspace("pom.xml", "web", scope).await, first);
+    }
 }

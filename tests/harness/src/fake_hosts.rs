@@ -231,7 +231,14 @@ impl FakeHosts {
 
         let world = self.world.clone();
         let package = move || std::future::ready(world.state().package.clone());
-        let router = Router::new().route("/v1/builds/{pipeline}/{run}/package", get(package));
+        let world = self.world.clone();
+        let dependencies = move || std::future::ready(world.state().dependencies.clone());
+        let router = Router::new()
+            .route("/v1/builds/{pipeline}/{run}/package", get(package))
+            .route(
+                "/v1/builds/{pipeline}/{run}/dependencies",
+                get(dependencies),
+            );
         tokio::spawn(
             Server::new(router, Limits::DEFAULT)
                 .serve(TlsListener::mutual(listener, acceptor), pending()),

@@ -9,7 +9,8 @@ use ring::digest::{Context, SHA256, digest};
 
 use crate::error::{ArtifactError, file_error};
 
-pub(crate) fn sha256(bytes: &[u8]) -> String {
+/// The SHA-256 of `bytes` in hexadecimal.
+pub fn sha256(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::digest::{sha256, sha256_of_file};
 use crate::error::{ArtifactError, file_error};
+use crate::package::read_metadata;
 
 /// The names of the image and of its signature within a layout.
 pub(crate) const REFS: [&str; 2] = ["release", "signature"];
@@ -40,7 +41,7 @@ impl From<&ReleaseSpec> for SignedImage {
     }
 }
 
-/// The contents of a layout's JSON files, which is everything except the package. The value contains no file paths, so
+/// The contents of a layout's JSON files, which is everything except the layers. The value contains no file paths, so
 /// importing an untrusted value cannot write outside the layout.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LayoutIndex {
@@ -71,30 +72,51 @@ impl Layout {
         Ok(json!({"mediaType": media_type, "digest": format!("sha256:{hash}"), "size": text.len()}))
     }
 
-    fn add_image(&self, layer: &Value, annotations: &Value) -> Result<Value, ArtifactError> {
+    fn add_image(&self, layers: &[Value], annotations: &Value) -> Result<Value, ArtifactError> {
         let architecture = if cfg!(target_arch = "aarch64") {
             "arm64"
         } else {
             "amd64"
         };
+        let digests: Vec<&Value> = layers.iter().map(|layer| &layer["digest"]).collect();
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Labels": annotations},
-            "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
+            "rootfs": {"type": "layers", "diff_ids": digests}});
         let config = self.add("application/vnd.oci.image.config.v1+json", &config)?;
 
-        self.add(MANIFEST_TYPE, &json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": [layer], "annotations": annotations}))
+        self.add(MANIFEST_TYPE, &json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": layers, "annotations": annotations}))
     }
 
-    /// Moves a package into the layout, and returns its size in bytes.
-    fn add_package(&self, package: &Path, sha256: &str) -> Result<u64, ArtifactError> {
+    /// Moves a package or a dependency layer into the layout. The digest `sha256` is not verified.
+    pub fn add_layer(&self, layer: &Path, sha256: &str) -> Result<(), ArtifactError> {
         let blob = self.blob(sha256);
         let stored = fs::create_dir_all(self.blob(""))
-            .and_then(|()| fs::rename(package, &blob))
+            .and_then(|()| fs::rename(layer, &blob))
             .and_then(|()| File::open(&blob));
 
         stored
-            .and_then(|file| file.sync_all().and(file.metadata()))
-            .map(|metadata| metadata.len())
+            .and_then(|file| file.sync_all())
             .map_err(file_error("write", &blob))
+    }
+
+    fn describe_layer(&self, sha256: &str) -> Result<Value, ArtifactError> {
+        let blob = self.blob(sha256);
+        let size = blob.metadata().map_err(file_error("read", &blob))?.len();
+        Ok(
+            json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{sha256}"), "size": size}),
+        )
+    }
+
+    /// The SHA-256 of each layer of `image` in hexadecimal: first the package, and then any dependency layer.
+    pub fn layers(&self, image: &SignedImage) -> Result<Vec<String>, ArtifactError> {
+        let (_, manifest) = self
+            .read(&json!(image.digest))
+            .ok_or(ArtifactError::AlteredManifest)?;
+        let layers = manifest["layers"].as_array().into_iter().flatten();
+
+        Ok(layers
+            .filter_map(|layer| layer["digest"].as_str()?.strip_prefix("sha256:"))
+            .map(str::to_owned)
+            .collect())
     }
 
     fn write_index(&self, index: &str) -> Result<(), ArtifactError> {
@@ -105,16 +127,16 @@ impl Layout {
         Self::write(&self.0.join("index.json"), index)
     }
 
-    /// Reads the layout's index, manifests and signature, which is everything except the package of `image`, so that
+    /// Reads the layout's index, manifests and signature, which is everything except the layers of `image`, so that
     /// [`Self::import`] can recreate the layout elsewhere. Nothing is verified.
     pub fn export_index(&self, image: &SignedImage) -> Result<LayoutIndex, ArtifactError> {
         let read = |path: PathBuf| fs::read_to_string(&path).map_err(file_error("read", &path));
-        let package = self.blob(&image.package_sha256);
+        let layers = self.layers(image)?;
         let entries = fs::read_dir(self.blob("")).map_err(file_error("read", &self.0))?;
         let others = entries
             .flatten()
             .map(|entry| entry.path())
-            .filter(|path| *path != package);
+            .filter(|path| !layers.iter().any(|layer| path.ends_with(layer)));
 
         Ok(LayoutIndex {
             index: read(self.0.join("index.json"))?,
@@ -130,7 +152,7 @@ impl Layout {
         package: &Path,
         image: &SignedImage,
     ) -> Result<(), ArtifactError> {
-        self.add_package(package, &image.package_sha256)?;
+        self.add_layer(package, &image.package_sha256)?;
         for blob in &index.blobs {
             Self::write(&self.blob(&sha256(blob.as_bytes())), blob)?;
         }
@@ -139,7 +161,8 @@ impl Layout {
     }
 
     /// Creates the layout, moves `package` into it and signs the image with `key`. `creator` becomes part of the
-    /// manifest and must be unique, so that no two releases share a digest.
+    /// manifest and must be unique, so that no two releases share a digest. If the package names a dependency layer,
+    /// that layer must already be in the layout.
     pub fn create(
         &self,
         package: &Path,
@@ -148,19 +171,24 @@ impl Layout {
         key: &ReleaseKey,
     ) -> Result<SignedImage, ArtifactError> {
         let package_sha256 = sha256_of_file(package)?;
-        let size = self.add_package(package, &package_sha256)?;
+        let metadata = read_metadata(package)?;
+        self.add_layer(package, &package_sha256)?;
 
-        let layer = json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{package_sha256}"), "size": size});
+        let mut layers = vec![self.describe_layer(&package_sha256)?];
+        if let Some(dependencies) = metadata.dependencies()? {
+            layers.push(self.describe_layer(dependencies)?);
+        }
+
         let annotations = json!({"org.opencontainers.image.title": pipeline, "org.opencontainers.image.revision": provenance.commit,
             "org.opencontainers.image.authors": creator});
-        let mut image = self.add_image(&layer, &annotations)?;
+        let mut image = self.add_image(&layers, &annotations)?;
         let digest = image["digest"].as_str().unwrap_or_default().to_owned();
         let claim = json!({"critical": {"identity": {"docker-reference": pipeline}, "image": {"docker-manifest-digest": digest},
             "type": "cosign container image signature"}, "optional": null});
         let mut payload = self.add("application/vnd.dev.cosign.simplesigning.v1+json", &claim)?;
         payload["annotations"] = json!({SIGNATURE: BASE64.encode(&key.sign(claim.to_string().as_bytes()).map_err(ArtifactError::Sign)?)});
 
-        let mut signature = self.add_image(&payload, &json!({}))?;
+        let mut signature = self.add_image(&[payload], &json!({}))?;
         // `cosign verify --local-image` finds the image and the signature by their `kind` annotation.
         image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
         signature["annotations"] =
@@ -206,18 +234,20 @@ impl Layout {
             .then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
     }
 
-    /// Verifies that `key` signed the image's manifest, that the manifest names the package, and that the package
+    /// Verifies that `key` signed the image's manifest, that the manifest names the package, and that each layer
     /// matches its SHA-256. Returns the package's path.
     pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, ArtifactError> {
         let package = self.verify_signature(image, key)?;
-        if sha256_of_file(&package)? != image.package_sha256 {
-            return Err(ArtifactError::AlteredPackage);
+        for layer in self.layers(image)? {
+            if sha256_of_file(&self.blob(&layer))? != layer {
+                return Err(ArtifactError::AlteredPackage);
+            }
         }
 
         Ok(package)
     }
 
-    /// Verifies the signature and the manifest like [`Self::verify`], but does not hash the package. Returns the
+    /// Verifies the signature and the manifest like [`Self::verify`], but does not hash the layers. Returns the
     /// package's path.
     pub fn verify_signature(
         &self,

@@ -6,10 +6,12 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use dujiang_release::java::JAVA_DIR;
 use dujiang_release::project::{NODE_DIR, PYTHON_DIR};
 use dujiang_sbom::manifests::{self, Manifest, read_npm_lock, read_python_metadata};
 use dujiang_sbom::{Ecosystem, Inventory, ReadError, jar};
 
+use crate::digest::sha256;
 use crate::error::{ArtifactError, file_error};
 use crate::files::{check_inside, read_text};
 
@@ -19,11 +21,12 @@ const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
 
 /// Lists the third-party libraries of the built project in `dir`, for the release's SBOM. The result also notes what
 /// could not be examined, such as a container image. `packaged` has the paths of the project's own files in the
-/// package, without installed dependencies.
+/// package, without installed dependencies. `cache` is a directory that keeps the results for Java libraries.
 pub(crate) fn inventory(
     dir: &Path,
     packaged: &BTreeSet<String>,
     has_image: bool,
+    cache: Option<&Path>,
 ) -> Result<Inventory, ArtifactError> {
     let mut inventory = if has_image {
         Inventory::incomplete(
@@ -45,7 +48,12 @@ pub(crate) fn inventory(
         }
 
         let archive = fs::read(&path).map_err(file_error("read", &path))?;
-        inventory.add(name, jar::read(name, &archive).map_err(unreadable(&path))?);
+        let found = if Path::new(name).starts_with(JAVA_DIR) {
+            read_library(name, &archive, cache)
+        } else {
+            jar::read(name, &archive)
+        };
+        inventory.add(name, found.map_err(unreadable(&path))?);
     }
 
     add_declared(&mut inventory, dir, packaged)?;
@@ -66,6 +74,24 @@ pub(crate) fn inventory(
             component.version.clone(),
         ))
     });
+    Ok(inventory)
+}
+
+/// Reads an unpacked Java library, unless `cache` has the result. Reading inflates every class to verify its checksum,
+/// which takes seconds for the libraries of one service.
+fn read_library(name: &str, archive: &[u8], cache: Option<&Path>) -> Result<Inventory, ReadError> {
+    let key = [env!("CARGO_PKG_VERSION"), name, &sha256(archive)].join(" ");
+    let entry = cache.map(|dir| dir.join(sha256(key.as_bytes())));
+    let cached = entry.as_deref().and_then(|path| read_text(path).ok());
+    if let Some(inventory) = cached.and_then(|text| serde_json::from_str(&text).ok()) {
+        return Ok(inventory);
+    }
+
+    let inventory = jar::read_library(name, archive)?;
+    if let Some(path) = entry {
+        // A failure only causes a cache miss.
+        let _ = fs::write(path, serde_json::json!(inventory).to_string());
+    }
     Ok(inventory)
 }
 
@@ -211,7 +237,7 @@ mod tests {
             license: Some(license.to_owned()),
             ..Component::new(ecosystem, name, Some(version))
         };
-        let found = inventory(dir.path(), &BTreeSet::new(), false).unwrap();
+        let found = inventory(dir.path(), &BTreeSet::new(), false, None).unwrap();
         assert_eq!(
             found.components,
             [
@@ -223,7 +249,7 @@ mod tests {
 
         write("lib/Cargo.lock", "[[");
         for name in ["broken.jar", "lib/Cargo.lock"] {
-            let error = inventory(dir.path(), &[name.to_owned()].into(), false).unwrap_err();
+            let error = inventory(dir.path(), &[name.to_owned()].into(), false, None).unwrap_err();
             assert!(
                 format!("{error:?}").contains("repair the file"),
                 "{error:?}"

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::migration::Migration;
 use dujiang_api::process::RELEASE;
 use dujiang_release::procfile::PROCFILE;
-use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_release::project::{NODE_DIR, PROJECT_FILE, PYTHON_DIR, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
 use dujiang_sbom::cyclonedx;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use crate::digest::sha256_of_file;
+use crate::digest::{sha256, sha256_of_file};
 use crate::error::{ArtifactError, file_error};
-use crate::files::{check_inside, is_dependency, list_files, read_text};
+use crate::files::{check_inside, expand, is_dependency, list_files, read_text};
 use crate::junit::summarize_tests;
 use crate::libraries;
 
@@ -28,6 +29,36 @@ const OPENAPI_FILES: [&str; 3] = ["openapi.json", "openapi.yaml", "openapi.yml"]
 const INLINE_FILES: &str = "files.json";
 const MIGRATIONS: &str = "migrations/";
 const TESTS: &str = "tests/";
+/// The metadata entry with the SHA-256 of the release's dependency layer, in hexadecimal.
+pub(crate) const DEPENDENCIES_ENTRY: &str = "dependencies.sha256";
+
+/// A digest of the files in `dir` that a release takes as they are: the project's `files`, migrations, Procfile,
+/// OpenAPI document, and the packages of pip and npm.
+pub fn digest_of_inputs(dir: &Path, project: &Project) -> Result<String, ArtifactError> {
+    let optional = OPENAPI_FILES
+        .iter()
+        .chain(&[PROCFILE, MIGRATIONS, PYTHON_DIR, NODE_DIR]);
+    let mut roots = project.files.clone();
+    roots.extend(
+        optional
+            .filter(|name| dir.join(name).exists())
+            .map(ToString::to_string),
+    );
+
+    let mut entries = Vec::new();
+    for name in expand(dir, roots)? {
+        let path = dir.join(&name);
+        let content = path.is_file().then(|| sha256_of_file(&path)).transpose()?;
+        let mode = path.metadata().ok().map(|metadata| metadata.mode());
+        let target = path
+            .read_link()
+            .ok()
+            .map(|target| target.display().to_string());
+        entries.push((name, content, mode, target));
+    }
+
+    Ok(sha256(json!(entries).to_string().as_bytes()))
+}
 
 /// What a build has produced besides the project's files.
 #[derive(Debug, Clone)]
@@ -53,8 +84,18 @@ impl Metadata {
         project: &Project,
         outputs: &BuildOutputs,
     ) -> Result<Self, ArtifactError> {
+        Self::collect_with_cache(dir, project, outputs, None)
+    }
+
+    /// Gathers the metadata like [`Self::collect`], and keeps what was found in Java libraries in the directory `cache`.
+    pub fn collect_with_cache(
+        dir: &Path,
+        project: &Project,
+        outputs: &BuildOutputs,
+        cache: Option<&Path>,
+    ) -> Result<Self, ArtifactError> {
         let read = |path: &Path| read_text(path).map_err(file_error("read", path));
-        let mut names = vec![PROJECT_FILE.to_owned()];
+        let mut names = Vec::new();
         names.extend(
             OPENAPI_FILES
                 .iter()
@@ -88,6 +129,14 @@ impl Metadata {
             PROVENANCE_FILE.to_owned(),
             json!(outputs.provenance).to_string(),
         )]);
+        if project.is_derived {
+            files.insert(
+                PROJECT_FILE.to_owned(),
+                format!("{:#}", json!(project.document)),
+            );
+        } else {
+            names.push(PROJECT_FILE.to_owned());
+        }
         for name in names {
             check_inside(dir, &name)?;
             files.insert(name.clone(), read(&dir.join(name))?);
@@ -121,11 +170,11 @@ impl Metadata {
 
         let generate = || -> Result<String, ArtifactError> {
             let mut own = Vec::new();
-            for name in &packaged {
+            for name in packaged.difference(&project.libraries) {
                 own.push((name.clone(), sha256_of_file(&dir.join(name))?));
             }
 
-            let inventory = libraries::inventory(dir, &packaged, project.image.is_some())?;
+            let inventory = libraries::inventory(dir, &packaged, project.image.is_some(), cache)?;
             Ok(cyclonedx::write(&inventory, &own))
         };
         files.insert(
@@ -134,6 +183,15 @@ impl Metadata {
         );
 
         Ok(Self(files))
+    }
+
+    /// The SHA-256 of the release's dependency layer in hexadecimal; `None` if the package contains everything.
+    pub fn dependencies(&self) -> Result<Option<&str>, ArtifactError> {
+        match self.0.get(DEPENDENCIES_ENTRY) {
+            // The digest becomes a file name.
+            Some(digest) if !is_commit(digest) => Err(ArtifactError::AlteredPackage),
+            digest => Ok(digest.map(String::as_str)),
+        }
     }
 
     fn file(&self, name: &str) -> Result<&str, ArtifactError> {

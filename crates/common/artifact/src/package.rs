@@ -67,7 +67,7 @@ pub fn pack_source(
     write(dir, &expand(dir, names)?, &Metadata::default(), &mut output)
 }
 
-fn write(
+pub(crate) fn write(
     dir: &Path,
     files: &BTreeSet<String>,
     metadata: &Metadata,
@@ -212,6 +212,19 @@ pub fn validate(package: &Path) -> Result<(), ArtifactError> {
     .map_err(invalid)
 }
 
+/// Whether an untrusted package has an entry with the path `wanted`.
+pub fn contains(package: &Path, wanted: &str) -> Result<bool, ArtifactError> {
+    let file = File::open(package).map_err(invalid)?;
+    let mut is_found = false;
+    visit(&file, |name, _| {
+        is_found = name == wanted;
+        Ok(!is_found)
+    })
+    .map_err(invalid)?;
+
+    Ok(is_found)
+}
+
 /// Reads the files that describe a release, such as its project file and SBOM, from `.dujiang/` at the start of a
 /// package. Fails if they exceed 32 MiB.
 pub fn read_metadata(package: &Path) -> Result<Metadata, ArtifactError> {
@@ -302,7 +315,7 @@ pub fn extract(package: &File, dir: &Path) -> Result<(), ArtifactError> {
         .map_err(invalid)
 }
 
-fn create_public_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_public_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir
         .ancestors()
         .take_while(|ancestor| !ancestor.exists())

@@ -52,7 +52,7 @@ impl Ecosystem {
 }
 
 /// A library that a project uses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Component {
     /// The package registry that the library comes from, or `None` if the registry is unknown or unsupported.
     pub ecosystem: Option<Ecosystem>,
@@ -97,7 +97,7 @@ pub(crate) fn is_exact(version: &str) -> bool {
 }
 
 /// The libraries found in a project, and the reasons why the list may be incomplete.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The libraries, in the order in which their source lists them.
     pub components: Vec<Component>,

@@ -22,6 +22,15 @@ struct Budget {
     verified: u64,
 }
 
+impl Budget {
+    fn full() -> Self {
+        Self {
+            extracted: EXTRACTED_BYTES_MAX,
+            verified: VERIFIED_BYTES_MAX,
+        }
+    }
+}
+
 /// Whether the file's name is that of a Java archive.
 pub fn is_archive(path: &str) -> bool {
     path.rsplit_once('.').is_some_and(|(_, extension)| {
@@ -34,11 +43,12 @@ pub fn is_archive(path: &str) -> bool {
 ///
 /// Fails if the archive, or an archive nested in it, is damaged, is too large or has hidden entries.
 pub fn read(path: &str, archive: &[u8]) -> Result<Inventory, ReadError> {
-    let mut budget = Budget {
-        extracted: EXTRACTED_BYTES_MAX,
-        verified: VERIFIED_BYTES_MAX,
-    };
-    read_nested(path, archive, 0, &mut budget)
+    read_nested(path, archive, 0, &mut Budget::full())
+}
+
+/// Lists the libraries like [`read`], for a library that was unpacked from an application's archive.
+pub fn read_library(path: &str, archive: &[u8]) -> Result<Inventory, ReadError> {
+    read_nested(path, archive, 1, &mut Budget::full())
 }
 
 fn read_nested(

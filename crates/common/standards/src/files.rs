@@ -15,10 +15,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::input_error::InputError;
+use crate::input_error::{InputError, yaml_error};
 use crate::sql::Constraints;
-use crate::subject::{RESOURCE_KINDS, Source, Subject};
-use crate::{dependencies, flyway, spring};
+use crate::subject::{PROMOTION, RESOURCE_KINDS, Source, Subject};
+use crate::{dependencies, effective_config, flyway, scheduled, spring};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 
@@ -52,6 +52,12 @@ pub(crate) enum FileKind {
     /// A database migration in Flyway's layout, such as `V1_2__add_fees.sql`, written in SQL, Java or Kotlin.
     Flyway,
     Spring,
+    /// A document of a Nacos export: `EXPORT!/GROUP/DATA_ID`, or a file in a directory such as `DEFAULT_GROUP`.
+    NacosDocument,
+    /// Java or Kotlin code, which is searched for scheduled methods.
+    JavaSource,
+    /// The facts of a promotion, in an example of a standard. No file of a project has this kind.
+    Promotion,
     /// Any other YAML file. The file is checked only if it contains platform resources.
     Yaml,
 }
@@ -68,7 +74,10 @@ impl FileKind {
         let mut parts = path.rsplit('/');
         let name = parts.next()?;
         let dir = parts.next();
-        match name.rsplit_once('.')? {
+        let is_exported = dir.is_some_and(|dir| dir.ends_with("_GROUP"))
+            || parts.next().is_some_and(|export| export.ends_with('!'));
+
+        match name.rsplit_once('.').unwrap_or((name, "")) {
             _ if name == PROJECT_FILE => Some(Self::Project),
             _ if is_source && jar::is_archive(name) && dir != Some("wrapper") => {
                 Some(Self::Archive)
@@ -77,12 +86,16 @@ impl FileKind {
             (_, "sql" | "java" | "kt") if is_within("/db/migration/") || is_versioned(name) => {
                 (is_source && !name.starts_with('U')).then_some(Self::Flyway)
             }
+            _ if is_source && is_exported && !is_within("/migrations/") => {
+                Some(Self::NacosDocument)
+            }
             _ if is_source && spring::profile_of(path).is_some() => Some(Self::Spring),
             (_, "sql" | "SQL") if dir == Some("migrations") => Some(Self::Migration),
             // Diesel and Prisma have a directory for each migration.
             (stem, "sql") if is_within("/migrations/") && stem != "down" => Some(Self::Migration),
             ("openapi", "json" | "yaml" | "yml") => Some(Self::OpenApi),
             _ if name.ends_with(".cdx.json") => Some(Self::Sbom),
+            (_, "java" | "kt") if is_source => Some(Self::JavaSource),
             (_, "yaml" | "yml") => Some(Self::Yaml),
             _ => None,
         }
@@ -134,9 +147,18 @@ fn migration_place(path: &str) -> (&str, Vec<u64>) {
     (database, numbers)
 }
 
-/// Parses a project's `files`, which are texts by path, into the subjects that standards check. The subjects are
-/// ordered by path.
+/// Parses a project's `files`, which are texts by path, into the subjects that standards check.
 pub fn subjects_of_files(
+    files: &BTreeMap<String, String>,
+    options: &SourceOptions,
+) -> Vec<Subject> {
+    let mut subjects = parse_files(files, options);
+    effective_config::resolve(&mut subjects);
+    subjects
+}
+
+/// The subjects of each file, ordered by path, before [`effective_config::resolve`] has related them to each other.
+pub(crate) fn parse_files(
     files: &BTreeMap<String, String>,
     options: &SourceOptions,
 ) -> Vec<Subject> {
@@ -231,10 +253,22 @@ pub(crate) fn subjects_of_file(
             Some(Err(error)) => Err(unreadable(&error)),
             None => Ok(Vec::new()),
         },
+        FileKind::Promotion => match document(text) {
+            Ok(facts) if !facts.is_object() => Ok(Vec::new()),
+            facts => Ok(vec![Subject::new(PROMOTION, name, facts)]),
+        },
         FileKind::Flyway => Ok(vec![flyway::subject(name, path, text, constraints)]),
         // A file of platform resources can have the same name as a Spring configuration file.
         FileKind::Spring if !text.lines().any(|line| line.starts_with("kind:")) => {
-            spring_config(name, path, source(false))
+            let text = spring::mask_build_properties(text);
+            spring::of_file(path, &text).map(|all| Subject::spring(name, &text, all))
+        }
+        FileKind::NacosDocument => {
+            spring::of_nacos_document(path, text).map(|all| Subject::spring(name, text, all))
+        }
+        FileKind::JavaSource => {
+            let subject = |facts| Subject::new(scheduled::KIND, name, Ok(facts));
+            Ok(scheduled::facts(text).map(subject).into_iter().collect())
         }
         FileKind::Spring | FileKind::Yaml => resources(&source(false)),
     };
@@ -254,19 +288,6 @@ pub(crate) fn subjects_of_file(
     }
 
     subjects
-}
-
-fn yaml_error(error: &serde_saphyr::Error) -> InputError {
-    let line = error
-        .location()
-        .and_then(|location| usize::try_from(location.line()).ok());
-    (
-        line,
-        format!(
-            "invalid YAML: {}",
-            error.to_string().lines().next().unwrap_or_default()
-        ),
-    )
 }
 
 /// Parses the text of a JSON or YAML document into a JSON value. The error has the line number, if it is known, and a
@@ -323,14 +344,28 @@ fn resource(
 }
 
 fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subject>, InputError> {
-    let project = Project::parse(text)?;
-    let spec = with_fields(initial_spec(), &project.fields(&project.template()));
-    resource(
-        ApplicationSpec::KIND,
-        name.unwrap_or(project.name.as_str()),
-        &json!({"spec": spec}),
-        source,
-    )
+    let mut subjects = Vec::new();
+    for project in dujiang_release::applications::split(text)? {
+        let mut template = project.template();
+        // The build of a Maven project supplies the command.
+        if template.command.is_empty() && template.processes.is_empty() {
+            "java".clone_into(&mut template.command);
+        }
+
+        let spec = with_fields(initial_spec(), &project.fields(&template));
+        let name = match name {
+            Some(name) if !project.is_derived => name,
+            _ => project.name.as_str(),
+        };
+        subjects.extend(resource(
+            ApplicationSpec::KIND,
+            name,
+            &json!({"spec": spec}),
+            source,
+        )?);
+    }
+
+    Ok(subjects)
 }
 
 /// Builds the subjects of the platform resources in a YAML file. A file without such resources, such as a template, is
@@ -381,27 +416,4 @@ fn sbom(name: &str, source: &Source) -> Result<Vec<Subject>, InputError> {
         subject.source = Some(source.clone());
     }
     Ok(subjects)
-}
-
-/// Builds one `SpringConfig` subject for each document in a Spring configuration file, in YAML or properties format.
-fn spring_config(name: &str, path: &str, mut source: Source) -> Result<Vec<Subject>, InputError> {
-    let subject = |facts| Subject::new("SpringConfig", name, Ok(facts));
-    if path.rsplit('.').next() == Some("properties") {
-        return Ok(spring::of_properties(path, &source.text)
-            .into_iter()
-            .map(subject)
-            .collect());
-    }
-
-    source.text = spring::mask_build_properties(&source.text).into();
-    let documents: Vec<Value> =
-        serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?;
-    let located = |(document, content): (usize, &Value)| Subject {
-        source: Some(Source {
-            document,
-            ..source.clone()
-        }),
-        ..subject(spring::of_yaml(path, content))
-    };
-    Ok(documents.iter().enumerate().map(located).collect())
 }

@@ -11,13 +11,14 @@ use std::{fs, io};
 use bytes::Bytes;
 use dujiang_api::Kind as _;
 use dujiang_artifact::{
-    ArtifactError, Layout, LayoutIndex, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata,
-    registry, sha256_of_file, validate,
+    ArtifactError, Layout, LayoutIndex, Metadata, PACKAGE_BYTES_MAX, SignedImage, contains,
+    read_metadata, registry, sha256_of_file, validate,
 };
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, admission};
 use dujiang_pki::ReleaseKey;
+use dujiang_release::java::POM_FILE;
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::disk_space::DiskSpace;
@@ -43,6 +44,7 @@ const ORPHAN_AGE: Duration = Duration::from_secs(7 * 3600);
 /// package a dozen times.
 const HASH_TTL: Duration = Duration::from_secs(60);
 const PACKAGE_FILE: &str = "package";
+const DEPENDENCIES_FILE: &str = "dependencies";
 const BUFFER_BYTES: usize = 1 << 20;
 /// The disk space that uploaded packages must leave free. On a small file system, the reserve is a tenth of its size.
 const RESERVED_BYTES: u64 = 2 << 30;
@@ -72,11 +74,11 @@ enum StorageError {
     Remove(io::Error),
 }
 
-/// The path, inode and change time of a package file, which reveal whether the file was modified since it was hashed.
+/// The digest, inode and change time of a layer's file, which reveal whether the file was modified since it was hashed.
 /// Unlike the modification time, the change time cannot be set back.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FileState {
-    path: PathBuf,
+    sha256: String,
     inode: u64,
     changed_at: (i64, i64),
 }
@@ -151,9 +153,17 @@ impl ArtifactStore {
     /// package is not hashed again if it was verified within the last minute and its file is unchanged.
     fn verify(&self, image: &SignedImage) -> Result<PathBuf, ArtifactError> {
         let layout = self.layout(&image.digest);
-        let path = layout.blob(&image.package_sha256);
-        let state = fs::metadata(&path).ok().map(|file| FileState {
-            path,
+        let package = layout.verify_signature(image, &self.key()?)?;
+        for layer in layout.layers(image)? {
+            self.verify_layer(&layout.blob(&layer), &layer)?;
+        }
+
+        Ok(package)
+    }
+
+    fn verify_layer(&self, path: &Path, sha256: &str) -> Result<(), ArtifactError> {
+        let state = fs::metadata(path).ok().map(|file| FileState {
+            sha256: sha256.to_owned(),
             inode: file.ino(),
             changed_at: (file.ctime(), file.ctime_nsec()),
         });
@@ -163,12 +173,28 @@ impl ArtifactStore {
             .as_ref()
             .is_some_and(|state| lock(&self.hashed).contains_key(state))
         {
-            return layout.verify_signature(image, &self.key()?);
+            return Ok(());
+        }
+        if sha256_of_file(path)? != sha256 {
+            return Err(ArtifactError::AlteredPackage);
         }
 
-        let package = layout.verify(image, &self.key()?)?;
         lock(&self.hashed).extend(state.map(|state| (state, Instant::now())));
-        Ok(package)
+        Ok(())
+    }
+
+    /// Creates a layout in `staging` that holds the dependency layer of the package in `staging`, if the package names
+    /// such a layer. Fails if the layer is missing, altered or unsafe to unpack.
+    fn stage_layout(&self, staging: &Path) -> Result<Layout, ArtifactError> {
+        let staged = Layout(staging.join("layout"));
+        if let Some(sha256) = read_metadata(&staging.join(PACKAGE_FILE))?.dependencies()? {
+            let layer = staging.join(DEPENDENCIES_FILE);
+            validate(&layer)?;
+            staged.add_layer(&layer, sha256)?;
+            self.verify_layer(&staged.blob(sha256), sha256)?;
+        }
+
+        Ok(staged)
     }
 
     /// Returns the path of a release's verified package. A local copy that is missing or altered is first replaced from
@@ -252,7 +278,7 @@ pub(crate) async fn import(
 ) -> ApiResult<()> {
     let store = store(cluster);
     blocking(move || {
-        let staged = Layout(staging.path().join("layout"));
+        let staged = store.stage_layout(staging.path())?;
         staged.import(&index, &staging.path().join(PACKAGE_FILE), &image)?;
         staged.verify(&image, &store.key()?)?;
 
@@ -315,6 +341,58 @@ pub(crate) async fn receive<E: std::error::Error>(
         .map(|()| staging)
 }
 
+/// Adds the dependency layer that the package in `staging` names, if any. The layer is linked from an earlier release
+/// in `scope`, and `download` is awaited only if no such release has an intact copy.
+///
+/// The scope keeps a build from obtaining another team's layer by naming its digest.
+pub(crate) async fn receive_dependencies(
+    cluster: &Cluster,
+    staging: &TempDir,
+    scope: &Scope,
+    download: impl Future<Output = ApiResult<reqwest::Response>>,
+) -> ApiResult<()> {
+    let package = staging.path().join(PACKAGE_FILE);
+    let metadata = blocking(move || Ok(read_metadata(&package)?)).await?;
+    let Some(sha256) = metadata
+        .dependencies()
+        .map_err(rejected)?
+        .map(str::to_owned)
+    else {
+        return Ok(());
+    };
+
+    let store = store(cluster);
+    let copies: Vec<PathBuf> = cluster
+        .unguarded_snapshot()
+        .list::<ReleaseSpec>()
+        .filter(|release| {
+            scope.contains(release.scope())
+                && release.spec.dependencies_sha256.as_ref() == Some(&sha256)
+        })
+        .map(|release| store.layout(&release.spec.digest).blob(&sha256))
+        .collect();
+    let target = staging.path().join(DEPENDENCIES_FILE);
+    let link = move |copy: &PathBuf| {
+        store.verify_layer(copy, &sha256).is_ok() && fs::hard_link(copy, &target).is_ok()
+    };
+    if blocking(move || Ok(copies.iter().any(link))).await? {
+        return Ok(());
+    }
+
+    let received = receive(cluster, download.await?.bytes_stream()).await?;
+    fs::rename(
+        received.path().join(PACKAGE_FILE),
+        staging.path().join(DEPENDENCIES_FILE),
+    )
+    .map_err(ApiError::internal)
+}
+
+/// Whether the uploaded source in `staging` is a Maven project. The run reports an upload that cannot be read.
+pub(crate) async fn is_maven_project(staging: &TempDir) -> ApiResult<bool> {
+    let source = staging.path().join(PACKAGE_FILE);
+    blocking(move || Ok(contains(&source, POM_FILE).unwrap_or(false))).await
+}
+
 /// Fails if the disk that holds `dir` has less than the reserved space free. This keeps uploaded packages from filling
 /// the disk of the control store.
 fn check_free_space(dir: &Path) -> ApiResult<()> {
@@ -339,18 +417,23 @@ pub(crate) fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
         .values()
         .filter(|operation| tenant.contains(operation.scope()))
         .map(|operation| store.source(operation.id()));
-    let used: u64 = cache
+    let bytes_by_inode: BTreeMap<u64, u64> = cache
         .list::<ReleaseSpec>()
         .filter(|release| tenant.contains(release.scope()))
-        .map(|release| {
-            store
-                .layout(&release.spec.digest)
-                .blob(&release.spec.package_sha256)
+        .flat_map(|release| {
+            let layout = store.layout(&release.spec.digest);
+            let layers = release
+                .spec
+                .dependencies_sha256
+                .iter()
+                .chain([&release.spec.package_sha256]);
+            layers.map(move |layer| layout.blob(layer))
         })
         .chain(sources)
         .flat_map(fs::metadata)
-        .map(|package| package.len())
-        .sum();
+        .map(|file| (file.ino(), file.len()))
+        .collect();
+    let used: u64 = bytes_by_inode.values().sum();
 
     let disk = DiskSpace::of(&store.dir).map_err(ApiError::internal)?;
     if used > disk.available_bytes {
@@ -370,16 +453,15 @@ pub(crate) async fn digest(staging: &TempDir) -> ApiResult<String> {
     blocking(move || Ok(sha256_of_file(&package)?)).await
 }
 
-/// Checks a release's files, and the application that results from the files, against the standards. Fails on a
+/// Checks a release's files, and further `inputs` such as the resulting application, against the standards. Fails on a
 /// blocking finding, and returns the warnings.
 pub(crate) async fn check_standards(
     cluster: &Cluster,
     metadata: &Metadata,
     options: SourceOptions,
-    application: Option<Input>,
+    mut inputs: Vec<Input>,
 ) -> ApiResult<Vec<Finding>> {
     let scope = options.environment.clone().unwrap_or_default();
-    let mut inputs = Vec::from_iter(application);
     inputs.push(Input {
         scope: scope.clone(),
         team: String::new(),
@@ -442,9 +524,13 @@ pub(crate) async fn create(
         ..SourceOptions::default()
     };
 
-    let findings = check_standards(cluster, &metadata, options, None)
+    let findings = check_standards(cluster, &metadata, options, Vec::new())
         .await?
         .len();
+    let dependencies_sha256 = metadata
+        .dependencies()
+        .map_err(rejected)?
+        .map(str::to_owned);
     // The server parses YAML and SBOMs only after the sandbox has done so within its limits.
     let components = blocking(move || {
         metadata.project()?;
@@ -462,7 +548,7 @@ pub(crate) async fn create(
     let created_by = created_by.to_owned();
 
     blocking(move || {
-        let staged = Layout(staging.path().join("layout"));
+        let staged = store.stage_layout(staging.path())?;
         let creator = format!("{} by {created_by} at {}", origin.label(), Timestamp::now());
         let SignedImage {
             digest,
@@ -484,6 +570,8 @@ pub(crate) async fn create(
             number: 0,
             digest,
             package_sha256,
+            dependencies_sha256,
+            fingerprint: None,
             reference,
             origin,
             provenance,

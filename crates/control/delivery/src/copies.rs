@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use dujiang_access::Action as ApiAction;
@@ -20,11 +20,11 @@ use dujiang_control_core::{Cluster, proxy};
 use dujiang_release::release::{Release, ReleaseSpec};
 use dujiang_service::routes;
 use dujiang_types::error::chain;
-use dujiang_types::{Code, HostId};
+use dujiang_types::{Code, HostId, Scope};
 use futures_util::future::select_ok;
 
 use crate::artifacts;
-use crate::support::send_package;
+use crate::support::{LayerQuery, send_layer};
 
 /// The timeout for copying a release between control servers: enough for the largest package at 2 MB/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -69,13 +69,18 @@ async fn get_artifact_index(
 }
 
 /// Downloads the package of this server's copy of a release.
-#[utoipa::path(get, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,)),
+#[utoipa::path(get, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,), LayerQuery),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_artifact(
     State(cluster): State<Arc<Cluster>>,
     Path(id): Path<String>,
+    Query(layer): Query<LayerQuery>,
 ) -> ApiResult<Response> {
-    send_package(artifacts::open_local(&cluster, image_of(&id)?).await?).await
+    send_layer(
+        artifacts::open_local(&cluster, image_of(&id)?).await?,
+        layer,
+    )
+    .await
 }
 
 /// Makes this server pull a release from its peers. Responds once its copy is verified and durable.
@@ -179,6 +184,16 @@ async fn pull_from(cluster: &Cluster, peer: &Host, image: &SignedImage) -> ApiRe
     )
     .await?;
     let staging = artifacts::receive(cluster, response.bytes_stream()).await?;
+
+    let layer = call(
+        cluster,
+        peer,
+        Method::GET,
+        image,
+        "content?dependencies=true",
+        TRANSFER_TIMEOUT,
+    );
+    artifacts::receive_dependencies(cluster, &staging, &Scope::PLATFORM, layer).await?;
 
     artifacts::import(cluster, staging, index, image.clone()).await
 }

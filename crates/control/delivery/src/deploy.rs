@@ -39,6 +39,9 @@ pub(crate) async fn start(
         pipeline: pipeline.clone(),
         commit: Some(artifacts::digest(&staging).await?),
         trusted_upload: caller.has_certificate(),
+        // The previous version of Dujiang refuses this parameter.
+        shares_workspace: !cluster.is_platform_upgrading()
+            && artifacts::is_maven_project(&staging).await?,
     };
 
     let mut run = controller_operation(

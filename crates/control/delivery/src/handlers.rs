@@ -31,7 +31,7 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::support::send_package;
+use crate::support::{LayerQuery, send_layer};
 use crate::{artifacts, copies, deploy, source};
 
 /// The HTTP header in which Gitea and GitHub sign a webhook request. Its value is `sha256=` followed by the HMAC of the
@@ -168,15 +168,16 @@ async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(
 }
 
 /// Downloads a release's package, after verifying its signature.
-#[utoipa::path(get, path = "/v1/releases/{name}/content", tag = "delivery", params(("name" = String, Path,)),
+#[utoipa::path(get, path = "/v1/releases/{name}/content", tag = "delivery", params(("name" = String, Path,), LayerQuery),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 pub(crate) async fn download_release(
     State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
+    Query(layer): Query<LayerQuery>,
 ) -> ApiResult<Response> {
     let package =
         artifacts::open(&cluster, &cluster.require::<ReleaseSpec>(&name).await?.spec).await?;
-    send_package(package).await
+    send_layer(package, layer).await
 }
 
 /// Returns the public key that verifies new releases, in PEM. `GET /v1/keys` also has the earlier keys.

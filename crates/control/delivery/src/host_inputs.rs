@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
-use dujiang_api::operation::OperationSpec;
 use dujiang_assignment::Work;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
@@ -16,16 +15,16 @@ use dujiang_control_core::router::Routes;
 use dujiang_hosts::assigned_work;
 use dujiang_release::build::BuildRequest;
 use dujiang_release::mirror::PackageMirrorSpec;
-use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{
-    GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
+    GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, selected_application,
+    subject_id,
 };
 use dujiang_service::routes;
 use dujiang_types::{Code, HostId};
 use serde_json::json;
 
-use crate::support::{build_zone, is_production, send_package};
-use crate::{artifacts, handlers, source};
+use crate::support::{LayerQuery, build_zone, send_package};
+use crate::{artifacts, handlers, source, workspaces};
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::AgentsReport, routes!(get_task_input));
@@ -80,7 +79,7 @@ async fn build_request(
     let mut secrets = BTreeMap::new();
     let mut cache_owner = None;
     if is_implicit(&pipeline) {
-        cache_owner = Some(owner_of_cache(cluster, &pipeline, run).await?);
+        cache_owner = Some(workspaces::owner_of_cache(cluster, &pipeline, run).await?);
     } else {
         repository = Some(source::repository(cluster, &pipeline).await?);
         secrets = source::secrets(cluster, pipeline.id()).await?;
@@ -119,24 +118,9 @@ async fn build_request(
         rulebook: json!(rulebook),
         environment,
         scope: pipeline.scope().clone(),
-    })
-}
-
-/// Names the dependency cache that a build of uploaded source uses: a separate cache per operator or per production
-/// user, and otherwise the team's shared cache.
-///
-/// A build needs no approval, and can alter the cached dependencies. Altered dependencies must not reach another user's
-/// release if that release gets privileges or an approval.
-async fn owner_of_cache(cluster: &Cluster, pipeline: &Pipeline, run: &str) -> ApiResult<String> {
-    let spec = cluster.require::<OperationSpec>(run).await?.spec;
-    let params: RunPipeline = serde_json::from_value(spec.params).map_err(ApiError::internal)?;
-
-    Ok(if params.trusted_upload {
-        format!("operator {}", spec.requested_by)
-    } else if is_production(&cluster.cache.read().await?, pipeline.scope())? {
-        format!("user {}", spec.requested_by)
-    } else {
-        "team".to_owned()
+        application: selected_application(&pipeline).map(str::to_owned),
+        workspace: workspaces::shared(cluster, &pipeline, run).await?,
+        is_layered: !cluster.is_platform_upgrading(),
     })
 }
 
@@ -164,11 +148,12 @@ async fn download_task_source(
 
 /// Downloads the package of a release that one of the host's applications runs.
 #[utoipa::path(get, path = "/v1/agents/{host}/releases/{id}/content", tag = "agents",
-    params(("host" = String, Path), ("id" = String, Path)),
+    params(("host" = String, Path), ("id" = String, Path), LayerQuery),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_assigned_release(
     State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
+    layer: Query<LayerQuery>,
 ) -> ApiResult<Response> {
     let cache = cluster.cache.linearizable().await?;
     let is_assigned = cache
@@ -189,5 +174,5 @@ async fn download_assigned_release(
     if !is_assigned {
         return Err(not_assigned(&host, &id));
     }
-    handlers::download_release(State(cluster), Path(id)).await
+    handlers::download_release(State(cluster), Path(id), layer).await
 }

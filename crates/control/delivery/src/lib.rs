@@ -7,6 +7,7 @@ mod artifacts;
 mod controller;
 mod copies;
 mod deploy;
+mod drill;
 mod git_servers;
 mod handlers;
 mod host_inputs;
@@ -15,6 +16,7 @@ mod privileges;
 mod source;
 mod support;
 mod workflows;
+mod workspaces;
 
 use std::sync::Arc;
 
@@ -43,6 +45,7 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     host_inputs::routes(&mut extensions.routes);
     copies::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
+    drill::register(extensions);
     extensions.state(store.keys.clone());
     extensions.state(Arc::new(store));
     extensions.controller(Settings::new("promotions"), |_| controller::Promotions);

@@ -81,11 +81,11 @@ pub(crate) async fn repository(cluster: &Cluster, pipeline: &Pipeline) -> ApiRes
 }
 
 /// Chooses a reporting host for a pipeline's runs. The same host is chosen each time, because that host has the
-/// pipeline's build cache.
+/// build cache. `workspace` is the pipeline's id, or identifies a workspace that several pipelines share.
 ///
 /// A build runs unreviewed code, so the host must accept builds of the dev/test zone. If any such hosts explicitly name
 /// their roles or zones, only those hosts are used.
-pub(crate) fn build_host(cluster: &Cluster, pipeline: &str) -> ApiResult<HostId> {
+pub(crate) fn build_host(cluster: &Cluster, workspace: &str) -> ApiResult<HostId> {
     let cache = cluster.unguarded_snapshot();
     let accepts = |host: &Host| host.spec.accepts(HostRole::Builds, DEV_TEST);
     let is_reserved =
@@ -99,9 +99,12 @@ pub(crate) fn build_host(cluster: &Cluster, pipeline: &str) -> ApiResult<HostId>
     });
 
     let rank = |id: &HostId| {
-        ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes())
-            .as_ref()
-            .to_vec()
+        ring::digest::digest(
+            &ring::digest::SHA256,
+            format!("{workspace}/{id}").as_bytes(),
+        )
+        .as_ref()
+        .to_vec()
     };
     hosts
         .map(|(id, _)| id.clone())
@@ -204,6 +207,7 @@ pub(crate) async fn poll(cluster: &Cluster, name: &str) -> ApiResult<Option<Stri
                 pipeline: name.to_owned(),
                 commit: Some(commit.clone()),
                 trusted_upload: false,
+                shares_workspace: false,
             });
             txn.save(run.insert(controller_operation(
                 spec,

@@ -5,14 +5,17 @@ use std::path::PathBuf;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use dujiang_api::platform::DEV_TEST;
+use dujiang_artifact::read_metadata;
 use dujiang_control_core::cache::Reader;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, approval};
 use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;
 use dujiang_types::Scope;
+use serde::Deserialize;
 use tokio_util::io::ReaderStream;
+use utoipa::IntoParams;
 
 use crate::keys::DeliveryKeys;
 
@@ -46,6 +49,32 @@ pub(crate) async fn build_zone(
 pub(crate) async fn pipeline_key(cluster: &Cluster, id: &str) -> ApiResult<ApplicationKeys> {
     let pipeline = cluster.require::<PipelineSpec>(id).await?;
     Ok(DeliveryKeys::of(cluster).pipeline_keys(&pipeline))
+}
+
+/// Selects the layer of a release to download.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct LayerQuery {
+    /// Downloads the layer with the release's dependencies instead of the package.
+    #[serde(default)]
+    dependencies: bool,
+}
+
+/// Returns an HTTP response that streams one layer of a verified release, whose package is at the path `package`.
+pub(crate) async fn send_layer(package: PathBuf, layer: LayerQuery) -> ApiResult<Response> {
+    if !layer.dependencies {
+        return send_package(package).await;
+    }
+
+    let path = package.clone();
+    let metadata = tokio::task::spawn_blocking(move || read_metadata(&path)).await;
+    let metadata = metadata.map_err(ApiError::internal)?.map_err(rejected)?;
+    match metadata.dependencies().map_err(rejected)? {
+        Some(sha256) => send_package(package.with_file_name(sha256)).await,
+        None => Err(rejected(
+            "the release has no dependency layer; its package contains all files",
+        )),
+    }
 }
 
 /// Returns an HTTP response that streams the package file at the path `package` as binary data.

@@ -35,6 +35,10 @@ pub struct SettingsSpec {
     pub allow_non_loopback: bool,
     /// How long hosts may stall before a unit fails over.
     pub timing: TimingProfile,
+    /// The default time zone of deployed programs, such as `Asia/Shanghai`. An application gets a changed value with its
+    /// next rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// Cedar policies in addition to the built-in ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policies: Option<String>,

@@ -52,6 +52,14 @@ pub struct BuildRequest {
     /// The scope of the pipeline, whose share of the host's build slots the run uses.
     #[serde(default)]
     pub scope: Scope,
+    /// The entry of `applications` in `dujiang.yaml` that the run packages.
+    pub application: Option<String>,
+    /// Identifies the workspace that the run shares with other pipelines, in hexadecimal. With `None`, the pipeline
+    /// has a workspace of its own.
+    pub workspace: Option<String>,
+    /// Whether the run packs the dependencies as a separate layer, which the previous version of Dujiang cannot read.
+    #[serde(default)]
+    pub is_layered: bool,
 }
 
 /// The progress of a run, which is the result of its operation.
@@ -70,6 +78,9 @@ pub struct BuildProgress {
     pub error: Option<String>,
     /// The release that the run created.
     pub release: Option<String>,
+    /// For a project with several applications, a digest of the code and settings of each Java application, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub fingerprints: BTreeMap<String, String>,
 }
 
 /// The progress of one step of a pipeline run, with its duration and test results.

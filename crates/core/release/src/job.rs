@@ -13,10 +13,12 @@ pub const LOG_FILE: &str = "log";
 pub const PROGRESS_FILE: &str = "progress";
 /// The name of the file in a run's directory that receives the release package.
 pub const PACKAGE_FILE: &str = "package.tar";
+/// The name of the file in a run's directory that receives the release's dependency layer.
+pub const DEPENDENCIES_FILE: &str = "dependencies.tar";
 /// The name of the file in a run's directory that holds the uploaded source archive. The runner deletes the file once
 /// it has opened it.
 pub const SOURCE_FILE: &str = "source.tar";
-/// The part of a pipeline's directory that its steps can write.
+/// The part of a workspace that the steps can write.
 pub const WORK_DIR: &str = "work";
 
 /// The input of one runner process, which the agent writes to the runner's standard input as JSON.
@@ -25,8 +27,11 @@ pub struct Job {
     /// The user and group ID to which the runner switches if it starts as root.
     pub uid: u32,
 
-    /// The pipeline's directory on the host, which holds its work directory and the files of its runs.
+    /// The pipeline's directory on the host, which holds the files of its runs.
     pub dir: PathBuf,
+
+    /// The parent of the work directory: `dir`, or a directory that several pipelines share.
+    pub workspace: PathBuf,
 
     /// What the runner must do.
     pub task: Task,

@@ -1,8 +1,11 @@
 //! The model of delivery: projects, pipelines, releases, canary analysis and delivery metrics. It performs no I/O.
 
 pub mod analysis;
+pub mod applications;
 pub mod build;
 pub mod dora;
+pub mod drill;
+pub mod java;
 pub mod job;
 pub mod migrations;
 pub mod mirror;

@@ -14,9 +14,11 @@ use utoipa::ToSchema;
 pub const PYPI: &str = "pypi";
 /// The name of the `PackageMirror` from which npm installs packages in builds.
 pub const NPM: &str = "npm";
+/// The name of the `PackageMirror` that replaces every Maven repository in builds.
+pub const MAVEN: &str = "maven";
 const DOWNLOAD_URLS_MAX: usize = 8;
 
-/// A package registry that all builds can reach. pip uses the mirror named `pypi`, and npm uses the mirror named `npm`.
+/// A package registry that all builds can reach. pip, npm and Maven use the mirrors named `pypi`, `npm` and `maven`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PackageMirrorSpec {
@@ -39,8 +41,16 @@ impl PackageMirrorSpec {
             url: "https://registry.npmjs.org".to_owned(),
             download_urls: Vec::new(),
         };
+        let maven = Self {
+            url: "https://repo.maven.apache.org/maven2".to_owned(),
+            download_urls: Vec::new(),
+        };
 
-        BTreeMap::from([(PYPI.to_owned(), pypi), (NPM.to_owned(), npm)])
+        BTreeMap::from([
+            (PYPI.to_owned(), pypi),
+            (NPM.to_owned(), npm),
+            (MAVEN.to_owned(), maven),
+        ])
     }
 
     /// All URLs that a build needs to reach for this mirror: the index, and then the download servers.

@@ -28,6 +28,9 @@ params! {
         /// Set by the server if the source was uploaded with an operator certificate. `commit` is the SHA-256 of an upload.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub trusted_upload: bool,
+        /// Set by the server if the upload is a Maven project, which shares a workspace with its environment's other uploads.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub shares_workspace: bool,
     }
     /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
     Promote = "rollout", |params| target(&pipeline_of(&params.release)), {
@@ -94,6 +97,9 @@ pub struct RolloutProgress {
     pub migration: Option<String>,
     /// The host that runs the release command.
     pub command_host: Option<HostId>,
+    /// The name of the recovery drill that the rollout has started, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<String>,
     /// The canary steps that have started.
     pub steps: Vec<StepAnalysis>,
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::canary::Cohort;
+use dujiang_api::command::DrillCommands;
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::{ApplicationSpec, Empty};
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet, settings};
@@ -16,6 +17,7 @@ use utoipa::ToSchema;
 
 use crate::analysis::AnalysisSpec;
 use crate::dora::Deployment;
+use crate::drill::validate_commands;
 use crate::project::is_inside;
 
 /// The name of the pipeline secret that signs webhooks. Build steps do not get this secret.
@@ -60,6 +62,23 @@ pub fn subject_id(pipeline: &Pipeline) -> &str {
     }
 }
 
+/// The name of the entry of `applications` in `dujiang.yaml` that a pipeline releases, if the pipeline selects one.
+pub fn selected_application(pipeline: &Pipeline) -> Option<&str> {
+    if is_implicit(pipeline) {
+        return Some(name_of(subject_id(pipeline)));
+    }
+
+    Some(
+        pipeline
+            .spec
+            .source
+            .as_ref()?
+            .application
+            .as_ref()?
+            .as_str(),
+    )
+}
+
 /// The path of a project's releases from commit to production. Its build steps are in the project's `dujiang.yaml`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -93,6 +112,9 @@ pub struct GitSource {
     /// The project's directory within the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
+    /// The entry of `applications` in `dujiang.yaml` that this pipeline releases, if the project has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<AppId>,
     /// Seconds between checks for a new commit. Without it, only webhooks and users start runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poll_s: Option<u32>,
@@ -142,6 +164,10 @@ pub struct Stage {
     /// How each step compares the canary with the stable version.
     #[serde(default)]
     pub analysis: AnalysisSpec,
+    /// Requires that each release survives the loss of a data center in this stage, under this load and check. Only in
+    /// the dev/test zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_drill: Option<DrillCommands>,
 }
 
 impl Stage {
@@ -261,6 +287,7 @@ impl PipelineSpec {
             verify: Vec::new(),
             steps: Vec::new(),
             analysis: AnalysisSpec::default(),
+            recovery_drill: None,
         };
 
         Self {
@@ -421,6 +448,10 @@ impl Kind for PipelineSpec {
                 );
             }
 
+            if let Some(commands) = &stage.recovery_drill {
+                validate_commands(&field("recovery_drill"), commands, errors);
+            }
+
             errors.nested(&field("analysis"), stage.analysis.validate());
             errors.length(&field("steps"), stage.steps.len(), 0..=LIST_MAX);
             for (index, step) in stage.steps.iter().enumerate() {
@@ -466,6 +497,7 @@ fn validate_source(
         directory,
         poll_s,
         status_url,
+        ..
     }: &GitSource,
     errors: &mut FieldErrors,
 ) {

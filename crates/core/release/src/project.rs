@@ -13,14 +13,18 @@ use dujiang_types::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use crate::java::JavaSettings;
 use crate::procfile::{self, CommandLine, ProcessDefinition};
 
 /// The name of the file in which a project describes its application and its build steps.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
 /// The names of the steps that the platform adds to a pipeline's run. A project cannot give these names to its own
-/// steps. `pip` and `npm` run only if the project has such dependencies. [`BUILD_STEP`] is not listed, because that
+/// steps. `pip`, `npm` and `mvn-package` run only if the project has such dependencies. [`BUILD_STEP`] is not listed, because that
 /// name is reserved only in a project with a `build` command.
-pub const BUILT_IN_STEPS: [&str; 5] = ["checkout", "pip", "npm", "standards", "package"];
+pub const BUILT_IN_STEPS: [&str; 6] =
+    ["checkout", "pip", "npm", MAVEN_STEP, "standards", "package"];
+/// The name of the step that builds a Maven project.
+pub const MAVEN_STEP: &str = "mvn-package";
 /// The virtual environment into which a run installs `requirements.txt`.
 pub const PYTHON_DIR: &str = ".venv";
 /// The directory into which a run installs the dependencies of `package.json`.
@@ -30,6 +34,9 @@ pub const BUILD_STEP: &str = "build";
 /// The limit on the sum of the timeouts of a project's build steps, in seconds.
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
+
+/// Why a `dujiang.yaml` is invalid: the line number, if it is known, and the cause.
+pub type ParseError = (Option<usize>, String);
 
 /// Why a project's `dujiang.yaml` is invalid although it could be parsed, such as a duplicate step name or a missing
 /// command.
@@ -43,6 +50,10 @@ enum DefinitionError {
     TooLong,
     #[error("command: must not be empty, unless `processes` or a Procfile says what to run")]
     NoCommand,
+    #[error(
+        "java: `archive`, `options` and `opentelemetry` apply only to the platform's own command; remove `command` and `image`, or these fields"
+    )]
+    UnusedJavaSettings,
 }
 
 /// The content of `dujiang.yaml`. `docs/reference/applications.md` describes the fields.
@@ -95,6 +106,19 @@ pub struct Project {
     jobs: Vec<JobSpec>,
     #[serde(default)]
     pub pipeline: BuildDefinition,
+    pub java: Option<JavaSettings>,
+    pub module: Option<String>,
+    #[serde(default)]
+    pub(crate) applications: Vec<Self>,
+    /// The fields that the file sets for this application. Empty after [`Self::parse`] alone.
+    #[serde(skip)]
+    pub document: Map<String, Value>,
+    /// Whether the project was derived from the file, so that a release must contain `document` instead of the file.
+    #[serde(skip)]
+    pub is_derived: bool,
+    /// The paths of the third-party Java libraries among `files`, which a build has unpacked.
+    #[serde(skip)]
+    pub libraries: BTreeSet<String>,
 }
 
 /// How a project is built and tested. All paths are relative to the project's directory.
@@ -155,31 +179,95 @@ pub fn is_inside(path: &str) -> bool {
 impl Project {
     /// Parses a `dujiang.yaml` like [`Self::parse`], and takes the commands that the file omits from the text of a
     /// Procfile. Fails if neither file says what to run.
-    pub fn parse_with(text: &str, procfile: Option<&str>) -> Result<Self, (Option<usize>, String)> {
+    pub fn parse_with(text: &str, procfile: Option<&str>) -> Result<Self, ParseError> {
         let mut project = Self::parse(text)?;
+        project.complete(procfile, false)?;
+
+        // Only a build can find the command of a Java application.
+        if project.needs_java_command() {
+            return Err((None, DefinitionError::NoCommand.to_string()));
+        }
+        Ok(project)
+    }
+
+    /// Creates a project from the fields of a `dujiang.yaml` with one application, and validates the project.
+    pub fn from_document(document: Map<String, Value>) -> Result<Self, ParseError> {
+        let mut project =
+            Self::parse(&json!(document).to_string()).map_err(|(_, cause)| (None, cause))?;
+        project.document = document;
+        project.is_derived = true;
+        Ok(project)
+    }
+
+    /// Records the untyped `fields` from which this project was parsed. Free text is taken from the typed fields,
+    /// because untyped YAML turns `1.10` into `1.1`, and `off` into `false`.
+    pub(crate) fn set_document(&mut self, mut fields: Map<String, Value>) {
+        for (name, text) in [("env", json!(self.env)), ("command", json!(self.command.0))] {
+            fields.entry(name).and_modify(|field| *field = text);
+        }
+        for (name, process) in &self.processes {
+            let pointer = format!("/{name}/command");
+            if let Some(command) = fields
+                .get_mut("processes")
+                .and_then(|all| all.pointer_mut(&pointer))
+            {
+                *command = json!(process.command.0);
+            }
+        }
+
+        self.document = fields;
+    }
+
+    /// Whether this is a Java application whose command the build derives from its JAR or WAR.
+    pub fn needs_java_command(&self) -> bool {
+        self.java.is_some() && self.command.0.is_empty() && self.image.is_none()
+    }
+
+    /// Whether the application accepts requests.
+    pub fn has_routes(&self) -> bool {
+        !self.routes.is_empty()
+    }
+
+    /// Takes the missing commands from a Procfile. A Maven project (`has_pom`) without any command, and a module,
+    /// become Java applications. Fails if there is nothing to run.
+    pub fn complete(&mut self, procfile: Option<&str>, has_pom: bool) -> Result<(), ParseError> {
         let commands = procfile::parse(procfile.unwrap_or_default())
             .map_err(|error| (None, error.to_string()))?;
 
         for (name, command) in commands {
             let declared = if name == WEB {
-                &mut project.command
+                &mut self.command
             } else {
-                &mut project.processes.entry(name).or_default().command
+                &mut self.processes.entry(name).or_default().command
             };
             if declared.0.is_empty() {
                 *declared = command;
             }
         }
 
-        if project.command.0.is_empty() && project.processes.is_empty() {
+        let has_no_command = self.command.0.is_empty() && self.processes.is_empty();
+        if has_pom && (has_no_command || self.module.is_some()) {
+            self.java.get_or_insert_default();
+        }
+        if self.needs_java_command() {
+            return Ok(());
+        }
+
+        let affects_command = |java: &JavaSettings| {
+            java.archive.is_some() || java.opentelemetry || !java.options.is_empty()
+        };
+        if self.java.as_ref().is_some_and(affects_command) {
+            return Err((None, DefinitionError::UnusedJavaSettings.to_string()));
+        }
+        if has_no_command {
             return Err((None, DefinitionError::NoCommand.to_string()));
         }
-        Ok(project)
+        Ok(())
     }
 
     /// Parses and validates the text of a `dujiang.yaml`, without considering a Procfile. The error has the line
     /// number, if it is known, and the cause.
-    pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         let project: Self = serde_saphyr::from_str_with_options(
             text,
             serde_saphyr::options! { with_snippet: false },
@@ -211,6 +299,8 @@ impl Project {
             .files
             .iter()
             .chain(cache)
+            .chain(&self.module)
+            .chain(self.java.iter().flat_map(|java| &java.archive))
             .chain(sbom)
             .chain(image_digest)
             .chain(reports);

@@ -12,6 +12,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::drill::DrillRecord;
+
 /// The name that the platform's only `Registry` resource, the OCI registry for releases, must have.
 pub const REGISTRY_NAME: &str = "default";
 
@@ -28,8 +30,15 @@ pub struct ReleaseSpec {
     pub number: u32,
     /// The digest of the release's signed OCI manifest.
     pub digest: String,
-    /// The SHA-256 of the release's package, which is its only OCI layer, in hexadecimal.
+    /// The SHA-256 of the release's package, which is its first OCI layer, in hexadecimal.
     pub package_sha256: String,
+    /// The SHA-256 of the OCI layer with the release's dependencies, in hexadecimal. Releases with the same
+    /// dependencies share this layer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dependencies_sha256: Option<String>,
+    /// A digest of the code and settings, by which `dujiang app deploy` recognizes an unchanged Java module.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
     /// The location of the release's OCI artifact, in skopeo's notation.
     pub reference: String,
     /// Whether the platform built the release, or a user uploaded it. The provenance and tests of an upload are only
@@ -109,6 +118,9 @@ pub struct TestSummary {
 pub struct ReleaseStatus {
     /// The release's latest outcome in each stage.
     pub stages: BTreeMap<String, StageRecord>,
+    /// The release's latest recovery drill in each stage.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drills: BTreeMap<String, DrillRecord>,
 }
 
 /// The record of a release's outcome in one stage of its pipeline, with the time of that outcome.

@@ -13,6 +13,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_release::build::BuildRequest;
+use dujiang_release::job::DEPENDENCIES_FILE;
 use dujiang_service::files;
 use dujiang_service::http::problem_response;
 use dujiang_types::error::chain;
@@ -157,6 +158,10 @@ pub(crate) fn router<S>(builds: Arc<Builds>) -> Router<S> {
     Router::new()
         .route("/v1/builds/{pipeline}/{run}/log/{offset}", get(log))
         .route("/v1/builds/{pipeline}/{run}/package", get(package))
+        .route(
+            "/v1/builds/{pipeline}/{run}/dependencies",
+            get(dependencies),
+        )
         .with_state(builds)
 }
 
@@ -180,7 +185,23 @@ async fn package(
     State(builds): State<Arc<Builds>>,
     Path((pipeline, run)): Path<(AppId, OperationId)>,
 ) -> Response {
-    match tokio::fs::File::open(builds.package(&pipeline, &run)).await {
+    send_file(builds.package(&pipeline, &run)).await
+}
+
+async fn dependencies(
+    State(builds): State<Arc<Builds>>,
+    Path((pipeline, run)): Path<(AppId, OperationId)>,
+) -> Response {
+    send_file(
+        builds
+            .package(&pipeline, &run)
+            .with_file_name(DEPENDENCIES_FILE),
+    )
+    .await
+}
+
+async fn send_file(path: PathBuf) -> Response {
+    match tokio::fs::File::open(path).await {
         Ok(file) => {
             Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)).into_response()
         }

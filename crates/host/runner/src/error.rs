@@ -43,6 +43,32 @@ pub enum GitError {
     InvalidTime,
 }
 
+/// Why a Java application cannot be built or assembled.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum JavaError {
+    #[error(
+        "the host has no JDK {wanted} in /usr/lib/jvm; set java.version to one of [{installed}], or ask an operator to install that JDK"
+    )]
+    NoJdk { wanted: u16, installed: String },
+    #[error("Maven has no repository; an operator must create the PackageMirror named maven")]
+    NoMirror,
+    #[error("Maven reports: {errors}")]
+    Maven { errors: String },
+    #[error(
+        "{name} needs one executable JAR or WAR in its directory target, but has {count}; set `module` or `java.archive` in dujiang.yaml"
+    )]
+    ArchiveCount { name: String, count: usize },
+    #[error(
+        "{name} has no Main-Class; package it with the goal repackage of spring-boot-maven-plugin, or set `command`"
+    )]
+    NotExecutable { name: String },
+    #[error("cannot download {url}: {cause}")]
+    Download { url: String, cause: String },
+    #[error("{url} does not have the expected SHA-256; an operator must check the mirror")]
+    AlteredDownload { url: String },
+}
+
 /// Why a run, or one of its steps, failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -95,6 +121,12 @@ pub enum RunError {
     },
     #[error("{0}")]
     Sources(dujiang_standards::DirectoryError),
+    #[error(
+        "dujiang.yaml has the applications {names}; set the pipeline's source.application to one of them"
+    )]
+    UnknownApplication { names: String },
+    #[error(transparent)]
+    Java(#[from] JavaError),
     #[error("{count} tests failed")]
     TestsFailed { count: u32 },
     #[error("{name}: {cause}")]

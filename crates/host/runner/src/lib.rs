@@ -3,14 +3,16 @@
 //! The agent starts one runner process for each run, in a sandbox. The runner opens the run's log, progress and package as
 //! root, and then becomes the pipeline's own user. Steps can therefore neither read the platform's files nor alter the record.
 
+mod built_tree;
 mod dependencies;
 mod error;
 mod git;
+mod java;
 mod log;
 mod run;
 mod step;
 mod throwaway;
 
-pub use error::{GitError, ProcessError, RunError};
+pub use error::{GitError, JavaError, ProcessError, RunError};
 pub use git::{commit_of, unignored_files};
 pub use run::main;

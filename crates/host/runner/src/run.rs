@@ -1,5 +1,6 @@
 //! The runner process: drops its privileges, and runs the steps in order.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::lchown;
@@ -8,13 +9,18 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_api::instances::search_path;
-use dujiang_artifact::{BuildOutputs, Metadata, extract, pack, read_text, summarize_tests};
-use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
-use dujiang_release::job::{
-    Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
+use dujiang_artifact::{
+    BuildOutputs, Metadata, extract, pack, pack_layers, read_text, summarize_tests,
 };
+use dujiang_release::applications;
+use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
+use dujiang_release::java::{JAVA_DIR, POM_FILE};
+use dujiang_release::job::{
+    DEPENDENCIES_FILE, Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
+};
+use dujiang_release::mirror::MAVEN;
 use dujiang_release::procfile::PROCFILE;
-use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
+use dujiang_release::project::{BuildStep, MAVEN_STEP, PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary};
 use dujiang_service::files;
 use dujiang_standards::{
@@ -24,7 +30,9 @@ use jiff::Timestamp;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
-use crate::error::RunError;
+use crate::built_tree::BuiltTree;
+use crate::error::{JavaError, RunError};
+use crate::java::{Assembler, Assembly, jdk, maven, module_dir};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
 use crate::{dependencies, git, step};
@@ -32,6 +40,8 @@ use crate::{dependencies, git, step};
 /// The nice value of a pipeline run's processes, with which builds yield the CPU to databases and applications.
 const NICENESS: i32 = 10;
 const TASKS_MAX: u64 = 4_096;
+/// The part of the work directory that keeps downloaded Java tools, and what the SBOM has found in Java libraries.
+const JAVA_CACHE_DIR: &str = "java-cache";
 
 /// The entry point of the runner process: reads a job from standard input and runs it. A failed build is recorded in
 /// the run's progress file, and is not returned as an error.
@@ -51,8 +61,9 @@ pub fn main() -> Result<(), RunError> {
         }
     };
 
-    let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE]
-        .map(|name| File::create(dir.join(name)).map_err(failed));
+    let [log, progress_file, package, dependencies] =
+        [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE, DEPENDENCIES_FILE]
+            .map(|name| File::create(dir.join(name)).map_err(failed));
     let upload = files::if_exists(File::open(dir.join(SOURCE_FILE))).map_err(failed)?;
     files::remove_file(&dir.join(SOURCE_FILE)).map_err(failed)?;
 
@@ -68,6 +79,7 @@ pub fn main() -> Result<(), RunError> {
     let log = Log::new(log?, mask);
     let progress_file = progress_file?;
     let package = package?;
+    let dependencies = dependencies?;
     let work = drop_privileges(&job).map_err(failed)?;
     let project_dir = work.join("source").join(
         repository
@@ -80,12 +92,13 @@ pub fn main() -> Result<(), RunError> {
         upload,
         work,
         project_dir,
+        java_home: None,
         log,
         progress_file,
         progress: BuildProgress::default(),
     };
 
-    match run.execute(package) {
+    match run.execute(package, dependencies) {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
             run.log.line(&format!("error: {error}"));
@@ -106,12 +119,12 @@ pub fn main() -> Result<(), RunError> {
 /// Creates the pipeline's work directory and returns its path. If running as root, gives the directory to the
 /// pipeline's user and switches to that user. Also lowers the CPU priority.
 fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
-    let work = job.dir.join(WORK_DIR);
+    let work = job.workspace.join(WORK_DIR);
     let uid = job.uid;
     files::create_private_dir(&work)?;
 
     // A repository on this host belongs to another user.
-    fs::write(job.dir.join("gitconfig"), "[safe]\ndirectory = *\n")?;
+    fs::write(job.workspace.join("gitconfig"), "[safe]\ndirectory = *\n")?;
     if geteuid().is_root() {
         lchown(&work, Some(uid), Some(uid))?;
         setrlimit(Resource::RLIMIT_NPROC, TASKS_MAX, TASKS_MAX).or(Ok::<_, io::Error>(()))?;
@@ -148,6 +161,8 @@ struct Run<'a> {
     /// The pipeline's work directory. Its subdirectory `cache` is kept for the next run.
     work: PathBuf,
     project_dir: PathBuf,
+    /// The JDK of the steps, if the project selects one.
+    java_home: Option<PathBuf>,
     log: Log,
     progress_file: File,
     progress: BuildProgress,
@@ -183,29 +198,136 @@ impl Run<'_> {
         Ok(result)
     }
 
-    fn execute(&mut self, package: File) -> Result<(), RunError> {
-        let (project, mut outputs) = self.step("checkout", Self::check_out)?;
+    fn execute(&mut self, package: File, dependencies: File) -> Result<(), RunError> {
+        let (mut tree, applications, project) = self.step("checkout", |run| {
+            let tree = run.check_out()?;
+            let applications = run.read_applications()?;
+            let project = run.plan(&applications)?;
+            Ok((tree, applications, project))
+        })?;
         self.move_cache(&project, true);
 
-        let built = project
-            .pipeline
-            .steps
-            .iter()
-            .try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)));
+        let steps = &project.pipeline.steps;
+        let built = if tree.packaged.is_empty() {
+            steps
+                .iter()
+                .try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)))
+        } else {
+            Ok(())
+        };
         let packaged = built.and_then(|()| {
-            let metadata = self.step("standards", |run| {
-                run.check_standards(&project, &mut outputs)
-            })?;
-            self.step("package", |run| {
-                pack(&run.project_dir, &project, &metadata, package).map_err(RunError::Artifact)
-            })
+            self.record_fingerprints(&applications);
+            self.package(&project, tree.provenance.clone(), package, dependencies)
         });
 
         self.move_cache(&project, false);
-        packaged
+        packaged?;
+
+        // A step with `throwaway` tests one application, so each application must run the step itself.
+        if applications.len() > 1 && steps.iter().all(|step| !step.throwaway) {
+            tree.packaged.insert(project.name.to_string());
+            tree.save(&self.work)?;
+        }
+        Ok(())
     }
 
-    fn check_out(&mut self) -> Result<(Project, BuildOutputs), RunError> {
+    /// Checks the built application against the standards, and writes its layers.
+    fn package(
+        &mut self,
+        project: &Project,
+        provenance: Provenance,
+        package: File,
+        dependencies: File,
+    ) -> Result<(), RunError> {
+        let dir = module_dir(&self.project_dir, project);
+        let reports = project.pipeline.steps.iter().flat_map(|step| &step.junit);
+        let mut outputs = BuildOutputs {
+            provenance,
+            junit: reports.map(|path| self.project_dir.join(path)).collect(),
+            sbom: project.pipeline.sbom.as_ref().map(|path| dir.join(path)),
+        };
+
+        let assembly = self.assembler().assemble(project)?;
+        let metadata = self.step("standards", |run| {
+            run.check_standards(&assembly, &dir, &mut outputs)
+        })?;
+        self.step("package", |run| {
+            if run.request.is_layered {
+                Ok(pack_layers(
+                    &dir,
+                    &assembly.project,
+                    metadata,
+                    package,
+                    dependencies,
+                )?)
+            } else {
+                Ok(pack(&dir, &assembly.project, &metadata, package)?)
+            }
+        })?;
+
+        if project.needs_java_command() {
+            files::remove_dir(&dir.join(JAVA_DIR))?;
+        }
+        Ok(())
+    }
+
+    /// Reports which code each Java application of the project has, so that a deployment can skip unchanged applications.
+    fn record_fingerprints(&mut self, applications: &[Project]) {
+        for project in applications
+            .iter()
+            .filter(|project| project.is_derived && project.needs_java_command())
+        {
+            // An application without a fingerprint gets a run of its own, which reports the error.
+            if let Ok(fingerprint) = self.assembler().fingerprint(project) {
+                self.progress
+                    .fingerprints
+                    .insert(project.name.to_string(), fingerprint);
+            }
+        }
+    }
+
+    fn maven_mirror(&self) -> Option<&str> {
+        self.request
+            .mirrors
+            .get(MAVEN)
+            .map(|mirror| mirror.url.as_str())
+    }
+
+    fn assembler(&self) -> Assembler<'_> {
+        Assembler {
+            project_dir: &self.project_dir,
+            mirror: self.maven_mirror(),
+            cache: self.work.join(JAVA_CACHE_DIR),
+        }
+    }
+
+    /// A command in `dir` with the environment of the steps, except for their secrets.
+    fn step_command(&self, program: &str, dir: &Path) -> Command {
+        let mut command = command(program, &self.work, dir);
+        let mut path = search_path(dir);
+        if let Some(home) = &self.java_home {
+            path = format!("{}/bin:{path}", home.display());
+            command.env("JAVA_HOME", home);
+        }
+
+        command
+            .env("PATH", path)
+            .env("MAVEN_OPTS", maven::jvm_options(&self.work));
+        command.envs(dependencies::variables(&self.request.mirrors));
+        command
+    }
+
+    /// Fetches the source, unless the run of another application has left a built tree of the same commit.
+    fn check_out(&mut self) -> Result<BuiltTree, RunError> {
+        let application = self.request.application.as_deref().unwrap_or_default();
+        if let Some(tree) = BuiltTree::take(&self.work, &self.request.commit, application)? {
+            self.log.line(&format!(
+                "{application} reuses the build of {}",
+                self.request.commit
+            ));
+            return Ok(tree);
+        }
+
         for dir in ["source", "home", "tmp"].map(|name| self.work.join(name)) {
             // Some tools make their directories read-only.
             let _ = Command::new("/usr/bin/chmod")
@@ -220,45 +342,61 @@ impl Run<'_> {
                 })?;
         }
 
-        let provenance = self.fetch_source()?;
+        fs::create_dir_all(self.work.join(JAVA_CACHE_DIR))?;
+        if let Some(mirror) = self.maven_mirror() {
+            maven::write_settings(&self.work, mirror)?;
+        }
+
+        Ok(BuiltTree {
+            provenance: self.fetch_source()?,
+            packaged: BTreeSet::new(),
+        })
+    }
+
+    fn read_applications(&self) -> Result<Vec<Project>, RunError> {
         let text =
             read_text(&self.project_dir.join(PROJECT_FILE)).map_err(|error| RunError::Read {
                 name: PROJECT_FILE.to_owned(),
                 error,
             })?;
         let procfile = read_text(&self.project_dir.join(PROCFILE)).ok();
-        let mut project =
-            Project::parse_with(&text, procfile.as_deref()).map_err(|(_, cause)| {
-                RunError::InvalidProject {
-                    file: PROJECT_FILE,
-                    cause,
-                }
-            })?;
-        dependencies::check_pins(&project, &self.project_dir, &|program| {
-            command(program, &self.work, &self.work)
-        })?;
-        dependencies::add_steps(&mut project, &self.project_dir);
+        let has_pom = self.project_dir.join(POM_FILE).is_file();
 
-        let junit = project
-            .pipeline
-            .steps
+        applications::parse(&text, procfile.as_deref(), has_pom).map_err(|(_, cause)| {
+            RunError::InvalidProject {
+                file: PROJECT_FILE,
+                cause,
+            }
+        })
+    }
+
+    /// Returns the application that this run packages, with the automatic steps before the project's own steps.
+    fn plan(&mut self, applications: &[Project]) -> Result<Project, RunError> {
+        let wanted = self.request.application.as_deref();
+        let selected = applications
             .iter()
-            .filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?)))
-            .collect();
+            .find(|project| !project.is_derived || Some(project.name.as_str()) == wanted);
+        let mut project = selected.cloned().ok_or_else(|| {
+            let names: Vec<&str> = applications
+                .iter()
+                .map(|project| project.name.as_str())
+                .collect();
+            RunError::UnknownApplication {
+                names: names.join(", "),
+            }
+        })?;
 
-        let sbom = project
-            .pipeline
-            .sbom
-            .as_ref()
-            .map(|path| self.project_dir.join(path));
-        Ok((
-            project,
-            BuildOutputs {
-                provenance,
-                junit,
-                sbom,
-            },
-        ))
+        self.java_home = jdk::home(applications)?;
+        dependencies::check_pins(&project, &self.project_dir, &|program| {
+            self.step_command(program, &self.work)
+        })?;
+
+        if let Some(step) = maven::step(applications, &self.project_dir) {
+            self.maven_mirror().ok_or(JavaError::NoMirror)?;
+            project.pipeline.steps.insert(0, step);
+        }
+        dependencies::add_steps(&mut project, &self.project_dir);
+        Ok(project)
     }
 
     fn fetch_source(&mut self) -> Result<Provenance, RunError> {
@@ -309,19 +447,14 @@ impl Run<'_> {
     }
 
     fn script(&mut self, step: &BuildStep, project: &Project) -> Result<(), RunError> {
-        let command = |program: &str| {
-            let mut command = command(program, &self.work, &self.project_dir);
-            command.env("PATH", search_path(&self.project_dir));
-            command.envs(dependencies::variables(&self.request.mirrors));
-            command
-        };
+        let dir = module_dir(&self.project_dir, project);
         let start = || {
-            let migrations = Metadata(read_project(&self.project_dir).map_err(RunError::Sources)?)
-                .migrations()?;
+            let migrations =
+                Metadata(read_project(&dir).map_err(RunError::Sources)?).migrations()?;
             Throwaway::start(
-                command,
+                |program: &str| self.step_command(program, &dir),
                 &self.work.join("tmp/throwaway"),
-                project,
+                &self.assembler().assemble(project)?.project,
                 &migrations,
                 &self.log,
             )
@@ -338,7 +471,7 @@ impl Run<'_> {
             .iter()
             .try_for_each(|(_, path)| files::remove_file(path))?;
 
-        let mut shell = command("sh");
+        let mut shell = self.step_command("sh", &self.project_dir);
         shell
             .args(["-ec", &step.run])
             .env("COMMIT", &self.request.commit)
@@ -353,6 +486,13 @@ impl Run<'_> {
         let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log)
             .map_err(RunError::Process);
         drop(throwaway);
+
+        if step.name == MAVEN_STEP
+            && outcome.is_err()
+            && let Some(error) = maven::reported_error(&self.work, &self.project_dir)
+        {
+            return Err(error.into());
+        }
 
         let Some((name, path)) = report else {
             return outcome;
@@ -385,7 +525,11 @@ impl Run<'_> {
 
     fn check_standards(
         &self,
-        project: &Project,
+        Assembly {
+            project,
+            configuration,
+        }: &Assembly,
+        dir: &Path,
         outputs: &mut BuildOutputs,
     ) -> Result<Metadata, RunError> {
         if let Some((image, name)) = project
@@ -401,8 +545,18 @@ impl Run<'_> {
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }
 
-        let metadata = Metadata::collect(&self.project_dir, project, outputs)?;
-        let mut files = read_project(&self.project_dir).map_err(RunError::Sources)?;
+        let cache = self.work.join(JAVA_CACHE_DIR);
+        let mut metadata = Metadata::collect_with_cache(dir, project, outputs, Some(&cache))?;
+        let mut files = read_project(dir).map_err(RunError::Sources)?;
+
+        // Standards judge what will run: the derived project file, and the configuration after Maven's filtering.
+        files.insert(PROJECT_FILE.to_owned(), metadata.0[PROJECT_FILE].clone());
+        for (name, text) in configuration {
+            let path = format!("src/main/resources/{name}");
+            files.insert(path.clone(), text.clone());
+            metadata.0.insert(path, text.clone());
+        }
+
         // The SBOM replaces the dependency files, because it lists what the build actually made of them.
         files.retain(|path, _| !is_dependency_source(path));
         files.extend([metadata.sbom()?]);

@@ -61,6 +61,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "services" => json!({"class": "a"}),
         "subscriptions" => json!({"api": NAME, "application": NAME, "requests_per_second": 1}),
         "tenantstandards" => standard.clone(),
+        "trafficpolicies" => json!({"application": NAME, "requests_per_second": 1}),
         "tlscertificates" => json!({"certificate": "a", "private_key": "a"}),
         "units" => json!({"application": NAME, "home": "a", "replicas": ["a"], "slots": ["0-9"],
             "durability": "asynchronous"}),
@@ -98,9 +99,9 @@ pub(super) fn parameter(name: &str) -> Value {
         "generation" | "overlap_s" | "pid" | "timeout_s" | "wave_size" => json!(1),
         "time" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
-        "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "recovery_key"
-        | "region" | "seconds" | "selector" | "series" | "slots" | "terminate"
-        | "trusted_upload" => Value::Null,
+        "attended" | "change" | "commands" | "commit" | "full" | "home" | "moves" | "rate"
+        | "recovery_key" | "region" | "seconds" | "selector" | "series" | "slots" | "terminate"
+        | "shares_workspace" | "trusted_upload" => Value::Null,
         _ => panic!(
             "give the parameter {name} a value; if it names a resource, also list it in references.rs"
         ),

@@ -35,6 +35,7 @@ use tokio::time::timeout;
 
 use super::cache::cache_reports;
 use super::database::Replica;
+use super::drill;
 use super::member::{member_report, missing_dependency, run_member_task};
 use super::replica::replica_report;
 use super::storage::storage_report;
@@ -427,7 +428,25 @@ impl HostState {
         let input = format!("/v1/agents/{name}/tasks/{}/input", task.id());
         world.state().executed.push((name.clone(), work.clone()));
 
+        if let Work::Command(request) = work
+            && let Some(script) = drill::script_of(request)
+        {
+            return Ok(drill::run_script(script, world, task).await);
+        }
+
         match work {
+            Work::Outage { .. } => {
+                let assignment = self.assignment().unwrap_or_default();
+                let running = self
+                    .instances(&assignment, &world.state())
+                    .unwrap_or_default();
+                let killed = if world.state().ignores_outages {
+                    Vec::new()
+                } else {
+                    running.into_keys().collect()
+                };
+                Ok(drill::run_outage(killed, task).await)
+            }
             Work::Database { unit, command } => {
                 let assignment = self.assignment().unwrap_or_default();
                 let mut world = world.state();
@@ -468,7 +487,8 @@ impl HostState {
                 Ok(json!(world.state().commit))
             }
             Work::Build { .. } => {
-                agent.get::<BuildRequest>(&input).await?;
+                let request = agent.get::<BuildRequest>(&input).await?;
+                world.state().workspace = request.workspace;
                 Ok(json!(BuildProgress {
                     is_packaged: true,
                     ..BuildProgress::default()

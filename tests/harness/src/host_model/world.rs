@@ -83,10 +83,16 @@ pub struct WorldState {
     pub commit: String,
     /// The package that every build produces.
     pub package: Vec<u8>,
+    /// The dependency layer that every build produces.
+    pub dependencies: Vec<u8>,
+    /// The shared workspace of the last build, if the build had one.
+    pub workspace: Option<String>,
     /// The canary statistics that every fake gateway reports, by application.
     pub canaries: BTreeMap<AppId, CanarySample>,
     /// Every task that a host has started, in order.
     pub executed: Vec<(HostId, Work)>,
+    /// Whether the hosts accept the outage of a recovery drill, but kill no instance.
+    pub ignores_outages: bool,
     /// Whether the hosts lack the space for another copy of a database.
     pub is_disk_full: bool,
     /// The IDs of the backups of buckets, volumes and services that restic fails to read.

@@ -21,7 +21,7 @@ use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit, subject_id};
 use dujiang_release::project::{initial_spec, with_fields};
 use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
-use dujiang_standards::{Finding, SourceOptions};
+use dujiang_standards::{Content, Finding, Input, SourceOptions};
 use dujiang_standards_service::{input_of_resource, team_and_zone};
 use dujiang_store::Txn;
 use dujiang_types::scope::name_of;
@@ -29,6 +29,7 @@ use dujiang_types::validation::decode;
 use dujiang_types::{DcId, Scope};
 use serde_json::json;
 
+use crate::drill::gate;
 use crate::privileges::Grants;
 use crate::support::{has_isolation, is_production};
 use crate::{artifacts, deploy};
@@ -213,7 +214,10 @@ impl Records {
         if is_implicit(&self.pipeline) {
             deploy::check_no_stage(cluster, &self.stage.application, &self.environment())?;
         }
-        if self.running() == Some(name) && status.is_verified(stage) {
+        if self.running() == Some(name)
+            && status.is_verified(stage)
+            && !gate::is_due(&self.release, &self.stage)
+        {
             return Err(rejected(format!("{stage} already runs {name}")));
         }
 
@@ -233,6 +237,7 @@ impl Records {
             };
         }
 
+        gate::check_earlier_stages(&self.release, &self.pipeline, &self.stage)?;
         if let Some(previous) = self
             .pipeline
             .spec
@@ -294,6 +299,10 @@ impl Plan {
         project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
         project.services = stage.services.clone().unwrap_or(project.services);
         project.env.extend(stage.env.clone());
+        if let Some(zone) = cluster.unguarded_snapshot().settings().time_zone.clone() {
+            project.env.entry("TZ".to_owned()).or_insert(zone);
+        }
+
         let template = InstanceTemplate {
             release: Some(release.spec.to_ref()),
             files: metadata.inline_files(),
@@ -393,9 +402,24 @@ impl Plan {
             None => None,
         };
 
+        let (team, zone) = team_and_zone(&cluster.cache.read().await?, &environment, None)?;
+        let promotion = Input {
+            scope: environment.clone(),
+            team,
+            content: Content::Promotion {
+                name: name_of(subject_id(&records.pipeline)).to_owned(),
+                zone: zone.clone(),
+                facts: json!({
+                    "stage": records.stage.name,
+                    "origin": records.release.spec.origin,
+                    "recovery_drills": gate::passed(&records.release, &records.pipeline),
+                }),
+            },
+        };
+
         let options = SourceOptions {
             name: Some(subject_id(&records.pipeline).to_owned()),
-            zone: Some(team_and_zone(&cluster.cache.read().await?, &environment, None)?.1),
+            zone: Some(zone),
             environment: Some(environment.clone()),
             previous_openapi: running.and_then(|running| running.openapi()),
         };
@@ -408,8 +432,13 @@ impl Plan {
             None,
         )
         .await?;
-        let findings =
-            artifacts::check_standards(cluster, &plan.metadata, options, Some(application)).await?;
+        let findings = artifacts::check_standards(
+            cluster,
+            &plan.metadata,
+            options,
+            vec![application, promotion],
+        )
+        .await?;
 
         Ok((plan, findings))
     }
@@ -431,6 +460,17 @@ impl Plan {
             new: Some(records.release.spec.provenance.commit.as_str().into()),
         };
         changes.insert("commit".to_owned(), commit);
+
+        for (index, drill) in gate::passed(&records.release, &records.pipeline)
+            .into_iter()
+            .enumerate()
+        {
+            let report = FieldChange {
+                old: None,
+                new: Some(drill.report.as_str().into()),
+            };
+            changes.insert(format!("passed_recovery_drills.{index}"), report);
+        }
 
         let stored = cluster
             .resources

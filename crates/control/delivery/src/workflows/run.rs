@@ -14,7 +14,7 @@ use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Work
 use dujiang_hosts::tasks;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
-use dujiang_release::pipeline::{PipelineSpec, is_implicit};
+use dujiang_release::pipeline::{PipelineSpec, is_implicit, selected_application};
 use dujiang_release::project::RUN_SECONDS_MAX;
 use dujiang_release::release::ReleaseOrigin;
 use dujiang_types::HostId;
@@ -23,7 +23,7 @@ use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::{artifacts, copies, source};
+use crate::{artifacts, copies, source, workspaces};
 
 /// How long the host that builds a pipeline's run may be unreachable before the run fails.
 const HOST_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
@@ -59,7 +59,7 @@ impl Workflow for RunWorkflow {
     }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RunPipeline) -> ApiResult<Admission> {
-        if params.commit.is_some() || params.trusted_upload {
+        if params.commit.is_some() || params.trusted_upload || params.shares_workspace {
             return Err(ApiError::invalid(
                 "params.commit: a run always builds the head of the pipeline's branch",
             ));
@@ -98,7 +98,9 @@ impl Workflow for RunWorkflow {
                     ));
                 }
 
-                progress.host = source::build_host(cluster, &params.pipeline)?.to_string();
+                let shared = workspaces::shared(cluster, &pipeline, operation.id()).await?;
+                let workspace = shared.as_ref().unwrap_or(&params.pipeline);
+                progress.host = source::build_host(cluster, workspace)?.to_string();
                 progress.commit = if let Some(commit) = &params.commit {
                     commit.clone()
                 } else {
@@ -132,6 +134,10 @@ impl Workflow for RunWorkflow {
                         return unreachable(operation, &host, &error.0.detail, ctx.cluster.now());
                     }
                 };
+                let layer_path = format!("{path}/dependencies");
+                let layer = source::download(cluster, &host, &layer_path);
+                artifacts::receive_dependencies(cluster, &package, pipeline.scope(), layer).await?;
+
                 let (origin, creator) = if is_implicit(&pipeline) {
                     (
                         ReleaseOrigin::BuiltFromUpload,
@@ -140,7 +146,7 @@ impl Workflow for RunWorkflow {
                 } else {
                     (ReleaseOrigin::Built, operation.name())
                 };
-                let release = artifacts::create(
+                let mut release = artifacts::create(
                     cluster,
                     &params.pipeline,
                     package,
@@ -149,6 +155,8 @@ impl Workflow for RunWorkflow {
                     params.trusted_upload || pipeline.spec.grants_privileges(),
                 )
                 .await?;
+                release.fingerprint = selected_application(&pipeline)
+                    .and_then(|name| progress.fingerprints.get(name).cloned());
                 copies::replicate(cluster, &release).await?;
 
                 let digest = release.digest.clone();
@@ -224,6 +232,7 @@ async fn follow(
     status.abort.clone_from(&reported.error);
     progress.steps = reported.steps;
     progress.error = reported.error;
+    progress.fingerprints = reported.fingerprints;
     progress.is_packaged = reported.is_packaged;
 
     Ok(if progress.is_packaged {

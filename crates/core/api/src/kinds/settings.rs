@@ -8,6 +8,7 @@ use dujiang_types::auth::is_loopback_url;
 use dujiang_types::error::{Code, Problem};
 use dujiang_types::validation::check_url;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use crate::config::{OidcConfig, Settings, SettingsSpec, SettingsStatus};
 use crate::{AccessClass, Kind, ResourceSet};
@@ -77,6 +78,14 @@ impl Kind for SettingsSpec {
             !(spec.demonstration && spec.production),
             "spec.demonstration",
             "is not allowed in production; start `dujiang up` without --demo",
+        );
+        // The C library and Java would silently use UTC for an unknown name, or for a name in the wrong case.
+        let is_time_zone =
+            |name: &str| TimeZone::get(name).is_ok_and(|zone| zone.iana_name() == Some(name));
+        errors.require(
+            spec.time_zone.as_deref().is_none_or(is_time_zone),
+            "spec.time_zone",
+            "must be a name in the IANA time zone database, such as Asia/Shanghai",
         );
         validate_listeners(spec, errors);
         if let Some(oidc) = &spec.oidc {

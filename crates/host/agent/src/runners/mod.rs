@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
+use std::time::Duration;
 
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
 use dujiang_release::job::{
-    Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
+    DEPENDENCIES_FILE, Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
 };
 use dujiang_service::sandbox::Sandbox;
 use dujiang_service::shares::{Capacity, Shares, Slot};
@@ -35,7 +36,19 @@ const CAPACITY: Capacity = Capacity {
 };
 /// The number of each pipeline's newest runs whose logs a host keeps. The files of older runs are deleted.
 const RETAINED: usize = 30;
+/// The directory of the workspaces that several pipelines share, beside the directories of the pipelines.
+const SHARED_DIR: &str = ".workspaces";
+/// How long a shared workspace is kept after its last run.
+const SHARED_RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 const LOG_PART_BYTES: u64 = 256 << 10;
+
+/// A run in progress, which has its pipeline's directory and its workspace to itself.
+#[derive(Debug)]
+struct ActiveRun {
+    pipeline: AppId,
+    workspace: PathBuf,
+    process_group: u32,
+}
 
 /// Starts and tracks the pipeline runs of one host, each in a sandboxed runner process. A run's log, progress and
 /// package are kept in `DIR/PIPELINE/runs/RUN`.
@@ -47,8 +60,7 @@ pub(crate) struct Builds {
     /// The path of the `dujiang` executable, which is started as the runner process of each pipeline run.
     program: PathBuf,
     env: BTreeMap<String, String>,
-    /// The pipeline and the process group of each run in progress.
-    running: Arc<Mutex<BTreeMap<OperationId, (AppId, u32)>>>,
+    running: Arc<Mutex<BTreeMap<OperationId, ActiveRun>>>,
     slots: Shares,
 }
 
@@ -100,17 +112,41 @@ impl Builds {
         fs::write(marker, owner)
     }
 
-    fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job, Sandbox)> {
+    /// Marks a shared workspace as used now, and discards the shared workspaces whose retention has ended.
+    fn renew_shared(&self, workspace: &Path) -> io::Result<()> {
+        fs::create_dir_all(workspace)?;
+        File::open(workspace)?.set_modified(std::time::SystemTime::now())?;
+
+        for entry in fs::read_dir(self.dir.join(SHARED_DIR))? {
+            let entry = entry?;
+            let idle = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+            if idle > SHARED_RETENTION {
+                Trash::within(&self.dir).discard(&entry.path())?;
+            }
+        }
+
+        Ok(())
+    }
+
+    fn prepare(
+        &self,
+        pipeline: &AppId,
+        workspace: &Path,
+        task: Task,
+    ) -> io::Result<(Command, Job, Sandbox)> {
         let dir = self.dir.join(pipeline.as_str());
         fs::create_dir_all(&dir)?;
 
-        let hash = pipeline
-            .as_str()
+        let hash = workspace
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
             .bytes()
             .fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
         let job = Job {
             uid: UID_BASE + hash,
             dir,
+            workspace: workspace.to_owned(),
             task,
         };
         let sandbox = sandbox::create(&job, &self.program, &self.data)?;
@@ -138,8 +174,9 @@ impl Builds {
     /// Asks the Git server, from a sandboxed runner process, for the ID of the commit at the head of a pipeline's
     /// branch. Blocks until the runner has exited.
     pub(crate) fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
-        self.claim_dir(&self.dir.join(pipeline.as_str()), &repository.pipeline_uid)?;
-        let (command, job, _sandbox) = self.prepare(pipeline, Task::Resolve(repository))?;
+        let dir = self.dir.join(pipeline.as_str());
+        self.claim_dir(&dir, &repository.pipeline_uid)?;
+        let (command, job, _sandbox) = self.prepare(pipeline, &dir, Task::Resolve(repository))?;
         finish(spawn(command, &job)?)
     }
 
@@ -160,7 +197,7 @@ impl Builds {
     }
 
     /// Starts a pipeline run in a sandboxed runner process. Returns true if the run has been started, now or earlier,
-    /// and false if it must wait because another run of the pipeline is in progress. Starting a run deletes the
+    /// and false if it must wait because another run uses the pipeline or its workspace. Starting a run deletes the
     /// packages of the pipeline's earlier runs.
     ///
     /// `source` is the upload to build, which is moved into the run's directory.
@@ -172,19 +209,31 @@ impl Builds {
         source: Option<&Path>,
     ) -> io::Result<bool> {
         let dir = self.run_dir(pipeline, run);
+        let pipeline_dir = self.dir.join(pipeline.as_str());
+        let workspace = match &request.workspace {
+            Some(shared) => self.dir.join(SHARED_DIR).join(shared),
+            None => pipeline_dir.clone(),
+        };
+
         let mut running = lock(&self.running);
-        if dir.exists() || running.values().any(|(other, _)| other == pipeline) {
+        let conflicts =
+            |other: &ActiveRun| other.pipeline == *pipeline || other.workspace == workspace;
+        if dir.exists() || running.values().any(conflicts) {
             return Ok(dir.exists());
         }
 
-        let pipeline_dir = self.dir.join(pipeline.as_str());
         self.claim_dir(&pipeline_dir, &request.pipeline_uid)?;
-        if let Some(owner) = &request.cache_owner {
+        if request.workspace.is_some() {
+            self.renew_shared(&workspace)?;
+        } else if let Some(owner) = &request.cache_owner {
             self.claim_dir(&pipeline_dir.join(WORK_DIR), owner)?;
         }
 
-        let (command, job, sandbox) =
-            self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
+        let (command, job, sandbox) = self.prepare(
+            pipeline,
+            &workspace,
+            Task::Build(dir.clone(), Box::new(request)),
+        )?;
         files::create_private_dir(&dir)?;
         files::sync_dir(files::parent(&dir))?;
         prune(files::parent(&dir))?;
@@ -206,19 +255,21 @@ impl Builds {
                     let _ = fs::write(dir.join("error"), error.to_string());
                 }
                 if let Some(eviction) = sandbox.eviction() {
-                    let _ = files::remove_dir(&job.dir.join(WORK_DIR));
+                    let _ = files::remove_dir(&job.workspace.join(WORK_DIR));
                     let _ = fs::write(dir.join("error"), eviction.to_string());
                 }
 
                 drop(sandbox);
                 lock(&registry).remove(&id);
             })?;
-        running.extend(
-            pid.recv()
-                .ok()
-                .flatten()
-                .map(|pid| (run.clone(), (pipeline.clone(), pid))),
-        );
+        if let Ok(Some(process_group)) = pid.recv() {
+            let active = ActiveRun {
+                pipeline: pipeline.clone(),
+                workspace,
+                process_group,
+            };
+            running.insert(run.clone(), active);
+        }
 
         Ok(true)
     }
@@ -285,9 +336,12 @@ impl Builds {
 
     /// Kills a run if it is in progress.
     pub(crate) fn cancel(&self, run: &OperationId) {
-        if let Some((_, pid)) = lock(&self.running).get(run) {
+        if let Some(active) = lock(&self.running).get(run) {
             // It fails only if the run has just ended.
-            let _ = killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+            let _ = killpg(
+                Pid::from_raw(active.process_group.cast_signed()),
+                Signal::SIGKILL,
+            );
         }
     }
 }
@@ -326,7 +380,8 @@ fn prune(runs: &Path) -> io::Result<()> {
         .collect();
     all.sort();
     all.iter()
-        .try_for_each(|run| files::remove_file(&run.join(PACKAGE_FILE)))?;
+        .flat_map(|run| [run.join(PACKAGE_FILE), run.join(DEPENDENCIES_FILE)])
+        .try_for_each(|layer| files::remove_file(&layer))?;
 
     all.iter()
         .rev()

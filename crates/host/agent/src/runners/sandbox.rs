@@ -1,4 +1,4 @@
-//! The sandbox of a run, which sees its pipeline's directory, and reaches only its Git server and the package mirrors.
+//! The sandbox of a run, which sees its pipeline's directory and workspace, and reaches only its Git server and the package mirrors.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,6 +42,9 @@ pub(super) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
     mounts.extend(source.and_then(|url| local_repository(url, data)));
     mounts.extend(Mount::executable(program));
     mounts.push(Mount::writable(&job.dir));
+    if job.workspace != job.dir {
+        mounts.push(Mount::writable(&job.workspace));
+    }
 
     // A run has no resolver. It gets these addresses in `/etc/hosts`, and reports by itself a name that is missing there.
     let mut hosts = Vec::new();
@@ -74,7 +77,7 @@ pub(super) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
         },
         budget: Some(Budget::of_builds()),
         // Resolving a branch needs no cache, and may overlap with a run.
-        kept: matches!(job.task, Task::Build(..)).then(|| job.dir.join(WORK_DIR)),
+        kept: matches!(job.task, Task::Build(..)).then(|| job.workspace.join(WORK_DIR)),
         hosts,
         ..Spec::default()
     })?;

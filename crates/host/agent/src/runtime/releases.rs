@@ -1,4 +1,7 @@
 //! Downloads the packages of releases from the control plane, verifies their digests and unpacks them.
+//!
+//! A release is unpacked into `releases/PACKAGE`, and its dependency layer into `releases/PACKAGE.LAYER`, where both
+//! names are digests. The next release with the same layer links these files instead of downloading them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::instances::ReleaseRef;
-use dujiang_artifact::{flush, unpack};
+use dujiang_artifact::{flush, link_layer, read_metadata, unpack};
 use dujiang_client::Client;
 use dujiang_service::{files, lock};
 use dujiang_types::HostId;
@@ -14,6 +17,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::download::{DownloadError, download};
 
+const STAGED_LAYER: &str = "dependencies";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a release is not on this host yet.
@@ -119,6 +123,43 @@ impl Releases {
     }
 }
 
+/// Puts the files of the dependency layer `sha256` into `staging`: from another release of the application if
+/// possible, and otherwise from the release's download `path`.
+async fn stage_layer(
+    control: &Client,
+    path: &str,
+    sha256: &str,
+    staging: &Path,
+) -> Result<(), InstallError> {
+    let target = staging.join(STAGED_LAYER);
+    let existing = std::fs::read_dir(files::parent(staging))
+        .map_err(InstallError::Move)?
+        .flatten()
+        .map(|entry| entry.path())
+        .find(|sibling| sibling.extension().is_some_and(|layer| layer == sha256));
+
+    if let Some(existing) = existing {
+        // If the other release was discarded meanwhile, the links may be incomplete, and the attempt must fail.
+        let link =
+            move || link_layer(&existing, &target).and_then(|()| existing.metadata().map(drop));
+        return spawn_blocking(link).await?.map_err(InstallError::Move);
+    }
+
+    let archive = target.with_extension("tar");
+    download(
+        control,
+        &format!("{path}?dependencies=true"),
+        sha256,
+        &archive,
+    )
+    .await?;
+    spawn_blocking(move || {
+        unpack(&archive, &target)?;
+        files::remove_file(&archive).map_err(InstallError::Move)
+    })
+    .await?
+}
+
 async fn install(
     control: &Client,
     host: &HostId,
@@ -136,12 +177,29 @@ async fn install(
     let path = format!("/v1/agents/{host}/releases/{}/content", release.name);
     download(control, &path, &release.package_sha256, &package).await?;
 
+    let downloaded = package.clone();
+    let metadata = spawn_blocking(move || read_metadata(&downloaded)).await??;
+    let mut layer_dir = None;
+    if let Some(sha256) = metadata.dependencies()? {
+        stage_layer(control, &path, sha256, &staging).await?;
+        layer_dir = Some(dir.with_extension(sha256));
+    }
+
     let finish = move || {
         unpack(&package, &staging.join("files"))?;
+        let staged_layer = staging.join(STAGED_LAYER);
+        if layer_dir.is_some() {
+            link_layer(&staged_layer, &staging.join("files")).map_err(InstallError::Move)?;
+        }
+
         // Remove the package before the flush, so that its data need not be written to the disk.
         files::remove_file(&package).map_err(InstallError::Move)?;
         flush(&staging)?;
 
+        // An interrupted attempt may have left the complete layer.
+        if let Some(layer_dir) = layer_dir.filter(|layer_dir| !layer_dir.exists()) {
+            std::fs::rename(staged_layer, layer_dir).map_err(InstallError::Move)?;
+        }
         std::fs::rename(staging.join("files"), dir)
             .and_then(|()| files::remove_dir(&staging))
             .map_err(InstallError::Move)

@@ -98,6 +98,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     pipeline: pipeline.to_string(),
                     commit: None,
                     trusted_upload: false,
+                    shares_workspace: false,
                 });
                 follow(client, client.post("/v1/operations", &spec).await?, options).await
             }

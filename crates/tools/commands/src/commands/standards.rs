@@ -10,7 +10,8 @@ use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
     Advisories, AdvisorySetSpec, Enforcement, Finding, Level, Rulebook, SourceOptions,
     StandardSpec, TenantStandardSpec, WaiverSpec, built_in, match_advisories, read_advisories,
-    read_openapi, read_project, read_standards, sarif, subjects_of_files, test_examples,
+    read_nacos_export, read_openapi, read_project, read_standards, sarif, subjects_of_files,
+    test_examples,
 };
 use dujiang_types::{Failure, parse_duration};
 use jiff::Timestamp;
@@ -146,6 +147,12 @@ struct CheckArgs {
     /// The OpenAPI document that consumers use, for detecting breaking changes
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
+    /// Also check this Nacos export, a ZIP archive or a directory
+    #[arg(long, value_name = "EXPORT")]
+    nacos: Option<PathBuf>,
+    /// Exit with 1 unless this share of all checks passes; a check that is not examined does not pass
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100))]
+    min_score: u32,
     /// The language of the remedies
     #[arg(long, default_value = "en", value_parser = ["en", "zh"])]
     language: String,
@@ -349,9 +356,9 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         .as_ref()
         .map(|path| read_openapi(path).map_err(Failure::usage))
         .transpose()?;
-    let declared = project::read(&args.dir)
+    let declared = project::read_all(&args.dir)
         .ok()
-        .and_then(|project| project.environment);
+        .and_then(|mut applications| applications.pop()?.environment);
     let environment = Some(declared.unwrap_or(context.selected()?.scope));
     let options = SourceOptions {
         zone: Some(args.zone.clone()),
@@ -360,8 +367,13 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         ..SourceOptions::default()
     };
 
-    let mut subjects =
-        subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options);
+    let mut files = read_project(&args.dir).map_err(Failure::usage)?;
+    if let Some(path) = &args.nacos {
+        let path = path.canonicalize().map_err(Failure::file("read", path))?;
+        files.extend(read_nacos_export(&path, &path.to_string_lossy()).map_err(Failure::usage)?);
+    }
+
+    let mut subjects = subjects_of_files(&files, &options);
     match_advisories(&mut subjects, &advisories(args, context)?);
     let mut report = rulebook.check_project(&subjects, Timestamp::now());
     if args.dir != Path::new(".") {
@@ -382,7 +394,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
                 .findings
                 .iter()
                 .try_for_each(|finding| print_finding(finding, args.language == "zh"))?;
-            for gap in &report.gaps {
+            for gap in report.grouped_gaps() {
                 output::line(format_args!("not examined: {gap}"))?;
             }
             if !report.without_input.is_empty() {
@@ -399,6 +411,12 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         Err(Failure::silent(2))
     } else if report.findings.iter().any(Finding::is_violation) {
         Err(Failure::silent(1))
+    } else if report.score.percent().unwrap_or_default() < args.min_score {
+        Err(Failure::failed(format!(
+            "fewer than {} % of the checks passed",
+            args.min_score
+        ))
+        .hint("supply what was not examined, such as the built JAR, --nacos or --osv"))
     } else {
         Ok(())
     }

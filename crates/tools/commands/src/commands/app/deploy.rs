@@ -1,7 +1,7 @@
 //! The requests of `app deploy` and `app rollback`, which use the application's implicit pipeline.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec};
@@ -10,11 +10,14 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};
 use dujiang_release::build::BuildProgress;
+use dujiang_release::java::POM_FILE;
+use dujiang_release::job::SOURCE_FILE;
 use dujiang_release::operation::{Promote, RollBackRelease};
 use dujiang_release::pipeline::{PipelineSpec, is_implicit};
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::pipeline_of;
 use dujiang_types::{AppId, Failure};
+use tempfile::TempDir;
 
 use crate::operations;
 
@@ -65,37 +68,102 @@ async fn check_database(client: &Client, project: &Project) -> Result<(), Failur
     Err(Failure::usage(error))
 }
 
-/// Packs and uploads the project in `dir`, and returns the pipeline run that builds it, without waiting for the build.
-/// Ignored files are left out unless the project names them.
-pub(super) async fn upload(
-    client: &Client,
-    project: &Project,
-    dir: &Path,
-) -> Result<Operation, Failure> {
-    check_database(client, project).await?;
+/// The packed source of a project. Uploading the same bytes for each application lets their runs share one build.
+pub(super) struct Source {
+    scratch: TempDir,
+    /// The path of the file that was modified last, relative to the project.
+    pub(super) last_modified: PathBuf,
+}
 
-    let scratch = tempfile::tempdir()
-        .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
-    let mut names = dujiang_runner::unignored_files(dir, scratch.path())
-        .map_err(|error| Failure::because("cannot list the project's files", &error))?;
-    names.push(PROJECT_FILE.to_owned());
+impl Source {
+    /// Packs the project in `dir`. Ignored files and Maven's output are left out, unless an application names them.
+    pub(super) fn pack(applications: &[Project], dir: &Path) -> Result<Self, Failure> {
+        let scratch = tempfile::tempdir()
+            .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+        let mut names = dujiang_runner::unignored_files(dir, scratch.path())
+            .map_err(|error| Failure::because("cannot list the project's files", &error))?;
+        names.push(PROJECT_FILE.to_owned());
 
-    // A file that the project names is sent even if it is ignored, such as a program that was compiled here.
-    names.extend(
-        project
-            .files
+        let mut declared = Vec::new();
+        for project in applications {
+            let module = Path::new(project.module.as_deref().unwrap_or_default());
+            let archive = project
+                .java
+                .iter()
+                .flat_map(|java| &java.archive)
+                .filter(|name| !is_maven_output(&dir.join(module), name));
+            declared.extend(
+                project
+                    .files
+                    .iter()
+                    .chain(archive)
+                    .map(|name| module.join(name)),
+            );
+        }
+        if applications.iter().any(Project::needs_java_command) {
+            names.retain(|name| {
+                !is_maven_output(dir, name)
+                    || declared
+                        .iter()
+                        .any(|path| Path::new(name).starts_with(path))
+            });
+        }
+
+        // A file that the project names is sent even if it is ignored, such as a program that was compiled here.
+        declared.retain(|path| dir.join(path).is_file());
+        names.extend(declared.iter().map(|path| path.display().to_string()));
+
+        let modified_at = |name: &&String| {
+            dir.join(name)
+                .metadata()
+                .and_then(|file| file.modified())
+                .ok()
+        };
+        let last_modified = names
             .iter()
-            .filter(|name| dir.join(name).is_file())
-            .cloned(),
-    );
+            .max_by_key(modified_at)
+            .map(PathBuf::from)
+            .unwrap_or_default();
 
-    let archive = scratch.path().join("source.tar");
-    let output = File::create(&archive).map_err(Failure::file("create", &archive))?;
-    pack_source(dir, names, output).map_err(Failure::usage)?;
+        let archive = scratch.path().join(SOURCE_FILE);
+        let output = File::create(&archive).map_err(Failure::file("create", &archive))?;
+        pack_source(dir, names, output).map_err(Failure::usage)?;
+        Ok(Self {
+            scratch,
+            last_modified,
+        })
+    }
 
-    let path = format!("/v1/applications/{}/content", project.name);
-    let request = client.request(Method::PUT, &path).file(&archive);
-    Ok(request.timeout(UPLOAD_TIMEOUT).json().await?)
+    /// Uploads the source for one application, and returns the pipeline run that builds it, without waiting for the build.
+    pub(super) async fn upload(
+        &self,
+        client: &Client,
+        project: &Project,
+    ) -> Result<Operation, Failure> {
+        check_database(client, project).await?;
+
+        let archive = self.scratch.path().join(SOURCE_FILE);
+        let path = format!("/v1/applications/{}/content", project.name);
+        let request = client.request(Method::PUT, &path).file(&archive);
+        Ok(request.timeout(UPLOAD_TIMEOUT).json().await?)
+    }
+}
+
+/// Whether the file `name` is in the directory `target` of a Maven module. Maven could package outdated classes from there.
+fn is_maven_output(dir: &Path, name: &str) -> bool {
+    Path::new(name).ancestors().any(|parent| {
+        parent.ends_with("target") && dir.join(parent).with_file_name(POM_FILE).is_file()
+    })
+}
+
+/// Waits until a pipeline run has built its release, and returns the run's result. Fails if the build fails.
+pub(super) async fn wait_for_build(
+    client: &Client,
+    run: &Operation,
+) -> Result<BuildProgress, Failure> {
+    let run = wait_for(client, run, |_| false).await?;
+    serde_json::from_value(run.status.result.unwrap_or_default())
+        .map_err(|error| Failure::because("cannot decode the run's result", &error))
 }
 
 /// Waits until a pipeline run has built its release, and requests the rollout of that release to the run's environment.
@@ -104,13 +172,11 @@ pub(super) async fn promote(
     client: &Client,
     run: &Operation,
 ) -> Result<OperationResponse, Failure> {
-    let run = wait_for(client, run, |_| false).await?;
-    let progress: BuildProgress =
-        serde_json::from_value(run.status.result.clone().unwrap_or_default())
-            .map_err(|error| Failure::because("cannot decode the run's result", &error))?;
-
     let params = Promote {
-        release: progress.release.unwrap_or_default(),
+        release: wait_for_build(client, run)
+            .await?
+            .release
+            .unwrap_or_default(),
         stage: run.scope().name().to_owned(),
     };
     Ok(client

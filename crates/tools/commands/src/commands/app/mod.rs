@@ -1,6 +1,8 @@
 //! `dujiang app`: creates, deploys, runs and scales applications.
 
 mod deploy;
+mod deployment;
+mod drill;
 mod exec;
 mod local;
 pub(super) mod project;
@@ -18,10 +20,13 @@ use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_client::Client;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_types::{AppId, Failure, ScopeLevel};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
+use self::deploy::Source;
+use self::deployment::Deployment;
 use self::project::Template;
-use super::{log_search, pipeline};
+use super::log_search;
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
 use crate::operations::{self, FollowOptions, StartOptions};
@@ -58,11 +63,16 @@ enum Command {
         template: Template,
     },
     /// Build a directory with its dependencies, and roll the release out; the old version serves until the new one is ready
-    #[command(after_help = "Example:\n  dujiang app deploy hello")]
+    #[command(
+        after_help = "Examples:\n  dujiang app deploy hello\n  dujiang app deploy shop --only orders,stock"
+    )]
     Deploy {
         /// The directory with dujiang.yaml
         #[arg(default_value = ".")]
         dir: PathBuf,
+        /// Deploy only these entries of `applications`, even if they have not changed
+        #[arg(long, value_name = "APPLICATION", value_delimiter = ',')]
+        only: Vec<AppId>,
         #[command(flatten)]
         options: FollowOptions,
     },
@@ -76,6 +86,7 @@ enum Command {
         options: StartOptions,
     },
     Restore(restore::RestoreArgs),
+    Drill(drill::DrillArgs),
     /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
     #[command(after_help = "Example:\n  dujiang app run hello")]
     Run {
@@ -146,15 +157,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 "created {name}/; next: dujiang app deploy {name}"
             ))
         }
-        Command::Deploy { dir, options } => {
-            let project = project::read(dir)?;
-            let client = project_client(&project, context)?;
-            context.block_on(build_and_roll_out(&client, &project, dir, options))
+        Command::Deploy { dir, only, options } => {
+            let applications = &project::read_all(dir)?;
+            let client = &project_client(&applications[0], context)?;
+            let deployment = Deployment {
+                client,
+                applications,
+                only,
+                options,
+            };
+            context.block_on(build_and_roll_out(&deployment, dir))
         }
         Command::Rollback { name, options } => {
             let spec = context.block_on(deploy::rollback(&context.client()?, name))?;
             operations::start(&spec, options, context)
         }
+        Command::Drill(args) => drill::run(args, context),
         Command::Restore(args) => restore::run(args, context),
         Command::Run { dir } => {
             let project = project::read(dir)?;
@@ -188,7 +206,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         } => {
             let id = scopes::id_of(&context.selected()?.scope, name.as_str())?;
             context.block_on(reject_unknown(&context.client()?, name))?;
-            log_search::run(&[("process", Some(id))], *lines, *follow, *output, context)
+
+            // The spans that the sidecar adds to the log are not the program's output.
+            let without_spans = ("query", Some("-\"span kind\"".to_owned()));
+            let filters = [("process", Some(id)), without_spans];
+            log_search::run(&filters, *lines, *follow, *output, context)
         }
         Command::Scale {
             name,
@@ -244,7 +266,8 @@ pub async fn install(
     let project = project::read(dir)?;
     let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
     if !deploy::is_deployed(client, &project.name).await? {
-        let run = deploy::upload(client, &project, dir).await?;
+        let source = Source::pack(std::slice::from_ref(&project), dir)?;
+        let run = source.upload(client, &project).await?;
         let rollout = deploy::promote(client, &run).await?.operation;
         if rollout.status.state == OperationState::Awaiting {
             let operation = rollout.name();
@@ -283,47 +306,40 @@ pub async fn install(
     .await
 }
 
-/// Uploads and builds a project, and rolls the release out. Prints the build log and the rollout's events as they
-/// happen; with JSON output, prints only the outcome.
-async fn build_and_roll_out(
-    client: &Client,
-    project: &Project,
-    dir: &Path,
-    options: &FollowOptions,
-) -> Result<(), Failure> {
-    let is_live = options.output == Format::Table;
-    let timed_out =
-        |_| Failure::failed("the deployment has not finished").hint("see `dujiang get operations`");
+/// Uploads and builds a project, and rolls its releases out. Prints the build log and the rollouts' events as they
+/// happen. With JSON output, prints only the outcome, which is a list for a project with `applications`.
+async fn build_and_roll_out(deployment: &Deployment<'_>, dir: &Path) -> Result<(), Failure> {
+    let client = deployment.client;
+    let format = deployment.options.output;
+    let source = Source::pack(deployment.applications, dir)?;
+    let runs = deployment.build(&source).await?;
+    let awaiting = deployment.roll_out(&runs).await?;
 
-    let spinner = Progress::new();
-    spinner.update("uploading");
-    let run = deploy::upload(client, project, dir).await?;
-    spinner.clear();
-    if is_live {
-        pipeline::follow(client, run.clone(), options).await?;
+    let is_list = format == Format::Json && deployment.applications[0].is_derived;
+    let mut outcomes = Vec::new();
+    for project in deployment.selected()? {
+        match awaiting.get(&project.name) {
+            Some(rollout) if is_list => outcomes.push(json!(rollout.operation)),
+            Some(rollout) => operations::print(rollout, format)?,
+            None => {
+                // A rollout skips any data center that is down, and the application's condition then names that data center.
+                let application = client
+                    .resources::<ApplicationSpec>()
+                    .get(project.name.as_str())
+                    .await?;
+                if is_list {
+                    outcomes.push(json!(application));
+                } else {
+                    print_state(client, &application, format).await?;
+                }
+            }
+        }
     }
 
-    let rollout = timeout(options.timeout, deploy::promote(client, &run))
-        .await
-        .map_err(timed_out)??;
-    if rollout.operation.status.state == OperationState::Awaiting {
-        return operations::print(&rollout, options.output);
+    if is_list {
+        output::json(&outcomes)?;
     }
-    if is_live {
-        operations::follow(client, rollout.operation.clone(), options).await?;
-    }
-
-    let finished = deploy::wait_for(client, &rollout.operation, |_| false);
-    timeout(options.timeout, finished)
-        .await
-        .map_err(timed_out)??;
-
-    // The rollout skips any data center that is down, and the application's condition then names that data center.
-    let application = client
-        .resources::<ApplicationSpec>()
-        .get(project.name.as_str())
-        .await?;
-    print_state(client, &application, options.output).await
+    Ok(())
 }
 
 async fn follow_rollout(

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use dujiang_release::applications;
+use dujiang_release::java::POM_FILE;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::files;
@@ -86,13 +88,25 @@ fn local_hostname(name: &AppId, scope: &Scope) -> String {
     labels.join(".")
 }
 
+/// Reads a project that has one application with its own command, and so can be used without a build on the platform.
 pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
+    read_all(dir)?
+        .pop()
+        .filter(|project| !project.is_derived && project.module.is_none() && !project.needs_java_command())
+        .ok_or_else(|| {
+            Failure::usage("this command needs a dujiang.yaml with `command`, and without `applications` or `module`")
+                .hint("`dujiang app deploy` and pipelines can build this project")
+        })
+}
+
+/// Reads the applications of the project in `dir`. There is at least one, and all have the same `environment`.
+pub(crate) fn read_all(dir: &Path) -> Result<Vec<Project>, Failure> {
     let path = dir.join(PROJECT_FILE);
     let text = fs::read_to_string(&path).map_err(|error| {
         Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project")
     })?;
     let procfile = fs::read_to_string(dir.join(PROCFILE)).ok();
 
-    Project::parse_with(&text, procfile.as_deref())
+    applications::parse(&text, procfile.as_deref(), dir.join(POM_FILE).is_file())
         .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
 }

@@ -1,0 +1,44 @@
+//! The `java` settings of a project, and the limits that follow from them.
+
+use serde::Deserialize;
+
+/// The file that makes a directory a Maven project.
+pub const POM_FILE: &str = "pom.xml";
+/// The directory of a release into which a build unpacks a Java application.
+pub const JAVA_DIR: &str = ".java";
+/// The memory that a typical Spring Boot service needs outside its heap: classes, compiled code and thread stacks.
+const NON_HEAP_MIB: u64 = 256;
+
+/// How a Java application is built and started. `docs/reference/java.md` has examples.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct JavaSettings {
+    /// The feature release of the JDK, such as 17. By default, the host's `java` is used.
+    pub version: Option<u16>,
+    /// Options of the JVM. They follow the platform's options, and therefore override them.
+    pub options: Vec<String>,
+    /// Further arguments of `mvn package`.
+    pub maven_args: Vec<String>,
+    /// Whether the OpenTelemetry Java agent is attached.
+    pub opentelemetry: bool,
+    /// The JAR or WAR to run, relative to the application's directory.
+    pub archive: Option<String>,
+}
+
+/// The largest heap as a percentage of an instance's memory limit: three quarters of the memory beyond 256 MiB, and at
+/// least the JVM's own default of 25 %. For example, 1,024 MiB yield 56 %.
+pub fn heap_percent(memory_mib: u32) -> u64 {
+    let limit = u64::from(memory_mib.max(1));
+    (75 * limit.saturating_sub(NON_HEAP_MIB) / limit).max(25)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heap_leaves_room_for_the_rest_of_the_jvm() {
+        let limits = [0, 256, 512, 1_024, u32::MAX];
+        assert_eq!(limits.map(heap_percent), [25, 25, 37, 56, 74]);
+    }
+}

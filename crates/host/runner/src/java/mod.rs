@@ -1,0 +1,12 @@
+//! Builds Maven projects, and turns a JAR or WAR into an application's files, command and variables (ADR 0154).
+
+mod archive;
+mod assembly;
+pub(crate) mod jdk;
+pub(crate) mod maven;
+mod spring;
+#[cfg(test)]
+mod tests;
+mod tools;
+
+pub(crate) use assembly::{Assembler, Assembly, module_dir};

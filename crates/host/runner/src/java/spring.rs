@@ -1,0 +1,137 @@
+//! Chooses the variables and the probe of a Spring Boot application, by the rules in `spring.yaml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_release::project::Project;
+use serde::Deserialize;
+
+const WEB_SERVERS: [&str; 4] = [
+    "tomcat-embed-core-",
+    "jetty-server-",
+    "undertow-core-",
+    "spring-webflux-",
+];
+
+/// A default that applies if all of its conditions hold.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Rule {
+    /// The application has one of these libraries.
+    with: Vec<String>,
+    /// The application has none of these libraries.
+    without: Vec<String>,
+    web_server: Option<bool>,
+    declares: Option<Feature>,
+    /// The application uses exactly one service of this class.
+    uses: Option<String>,
+    probe: Option<String>,
+    env: BTreeMap<String, String>,
+    /// Variables that get the value of a variable of an earlier rule.
+    copies: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Feature {
+    Cache,
+    Database,
+    OpenTelemetry,
+}
+
+/// What a Spring Boot application gets unless its `dujiang.yaml` says otherwise.
+#[derive(Debug, Default)]
+pub(super) struct Defaults {
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) probe: Option<String>,
+    /// Whether the application has neither a web server nor routes, like a consumer of messages.
+    pub(super) is_worker: bool,
+}
+
+fn has_any(libraries: &[&str], prefixes: &[impl AsRef<str>]) -> bool {
+    prefixes.iter().any(|prefix| {
+        libraries
+            .iter()
+            .any(|name| name.starts_with(prefix.as_ref()))
+    })
+}
+
+impl Rule {
+    fn applies(&self, project: &Project, libraries: &[&str]) -> bool {
+        let is_declared = |feature| match feature {
+            Feature::Cache => project.cache.is_some(),
+            Feature::Database => project.database.is_some(),
+            Feature::OpenTelemetry => project.java.as_ref().is_some_and(|java| java.opentelemetry),
+        };
+        let services = project.template().uses;
+        let is_used_once = services
+            .values()
+            .filter(|class| **class == self.uses)
+            .count()
+            == 1;
+
+        (self.with.is_empty() || has_any(libraries, &self.with))
+            && !has_any(libraries, &self.without)
+            && self
+                .web_server
+                .is_none_or(|wanted| wanted == has_any(libraries, &WEB_SERVERS))
+            && self.declares.is_none_or(is_declared)
+            && (self.uses.is_none() || is_used_once)
+    }
+}
+
+/// The defaults for `project`, given the file names of its `libraries` and its packaged configuration files.
+pub(super) fn defaults(
+    project: &Project,
+    libraries: &[&str],
+    configuration: &BTreeMap<String, String>,
+) -> Defaults {
+    let rules: Vec<Rule> =
+        serde_saphyr::from_str(include_str!("spring.yaml")).expect("a test reads the rules");
+
+    let mut probe = None;
+    let mut candidates: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for rule in rules
+        .into_iter()
+        .filter(|rule| rule.applies(project, libraries))
+    {
+        probe = probe.or(rule.probe);
+        for (name, value) in rule.env {
+            candidates.entry(name).or_default().insert(value);
+        }
+        for (name, source) in rule.copies {
+            candidates.insert(name, candidates.get(&source).cloned().unwrap_or_default());
+        }
+    }
+
+    // Spring reads `SERVER_FORWARD_HEADERS_STRATEGY` and `server.forward-headers-strategy` as the same property.
+    let property = |name: &str| name.replace(['_', '.', '-'], "").to_lowercase();
+    let overridden: BTreeSet<String> = project.env.keys().map(|name| property(name)).collect();
+
+    // If rules disagree, as with two databases, a guess could send writes to the wrong database.
+    candidates.retain(|name, values| values.len() == 1 && !overridden.contains(&property(name)));
+
+    let mut settings: Vec<String> = configuration.values().map(|text| property(text)).collect();
+    settings.extend(overridden);
+    if settings.iter().any(|text| may_hide_probe(text)) {
+        probe = None;
+    }
+
+    Defaults {
+        env: candidates
+            .into_iter()
+            .filter_map(|(name, mut values)| Some((name, values.pop_first()?)))
+            .collect(),
+        probe,
+        is_worker: !has_any(libraries, &WEB_SERVERS) && !project.has_routes(),
+    }
+}
+
+/// Whether settings, in lower case and without separators, may move the health endpoint or switch it off. A wrong probe
+/// would fail every rollout, so the application then gets the sidecar's connection check instead.
+fn may_hide_probe(text: &str) -> bool {
+    let is_unexposed = text.contains("exposure") && !text.contains("health") && !text.contains('*');
+    is_unexposed
+        || ["contextpath", "basepath", "enabledbydefault"]
+            .iter()
+            .any(|setting| text.contains(setting))
+}
