@@ -1,0 +1,28 @@
+kind: ServiceClass
+metadata: { name: redis }
+spec:
+  description: One Redis server that several applications share, for example for sign-in tokens. It has no replicas
+  versions: ["7"]
+  memory_mib: 128
+  start_timeout_s: 120
+  grace_period_s: 30
+  command: [python3, -IS, member.py, start]
+  files: [member.py]
+  parameters: {}
+  loss:
+    data_center: All keys, if the member's data center is lost. The service is unavailable while that data center is down.
+    region: All keys, if the member is in that region.
+  members:
+    volume_mib: 512
+    single_writer: false
+    can_recover: false
+    ports:
+      client: { port: 6379 }
+    scripts:
+      status: [python3, -IS, member.py, status]
+      configure: [python3, -IS, member.py, configure]
+    bindings:
+      REDIS_HOST: $(HOST)
+      REDIS_PORT: "6379"
+      REDIS_PASSWORD: $(PASSWORD)
+      REDIS_URL: redis://:$(PASSWORD)@$(HOST):6379

@@ -1,0 +1,76 @@
+"""The command and the scripts of the redis class: `member.py start|status|configure`."""
+
+import json
+import os
+import shutil
+import socket
+import sys
+
+ADDRESS = os.environ["MEMBER_ADDRESS"]
+PORT = 6379
+ACL_FILE = "/tmp/users.acl"
+# Applications have the usual databases 0 to 15, so they do not see the key that `status` writes.
+STATUS_DATABASE = 16
+
+
+class CommandError(Exception):
+    """An error reply of the server."""
+
+
+def execute(*commands):
+    """Runs commands as the administrator. The reply to each command must be one line."""
+    with socket.create_connection((ADDRESS, PORT), timeout=4) as connection, connection.makefile("rw", newline="\r\n") as stream:
+        for command in [f"AUTH platform {os.environ['CLUSTER_SECRET']}", *commands]:
+            print(command, file=stream, flush=True)
+            reply = stream.readline()
+            if not reply.startswith("+"):
+                raise CommandError(reply.strip("-\r\n") or "the server closed the connection")
+
+
+def password_rules():
+    """The ACL rules that give the user `default` the password of every application. Many clients cannot send a user name."""
+    with open(os.environ["CLUSTER_FILE"]) as file:
+        passwords = json.load(file)["accounts"].values()
+    return " ".join(["resetpass", *(f">{password}" for password in passwords)])
+
+
+def start():
+    if os.environ["MEMBER_ADDRESSES"] != ADDRESS:
+        sys.exit("the class redis does not replicate; create the service with one data center")
+
+    with open(ACL_FILE, "w") as file:
+        print(f"user platform on ~* +@all >{os.environ['CLUSTER_SECRET']}", file=file)
+        print(f"user default on ~* &* +@all -@admin -migrate {password_rules()}", file=file)
+
+    options = {
+        "bind": ADDRESS,
+        "port": PORT,
+        "aclfile": ACL_FILE,
+        "databases": STATUS_DATABASE + 1,
+        "dir": "/volume",
+        "save": "",
+        "appendonly": "yes",
+        "appendfsync": "always",
+        # The other half is for the child process that rewrites the append-only file.
+        "maxmemory": f"{int(os.environ['MEMORY_MIB']) // 2}mb",
+        "maxmemory-policy": "allkeys-lru",
+    }
+    server = shutil.which("valkey-server") or "redis-server"
+    os.execvp(server, [server, *(word for name, value in options.items() for word in (f"--{name}", str(value)))])
+
+
+def status():
+    health = {"ready": True, "has_data": True}
+    try:
+        execute(f"SELECT {STATUS_DATABASE}", "SET status written")
+    except CommandError as error:
+        health.update(ready=False, reason=str(error))
+    print(json.dumps(health))
+
+
+def configure():
+    execute(f"ACL SETUSER default {password_rules()}")
+
+
+if __name__ == "__main__":
+    {"start": start, "status": status, "configure": configure}[sys.argv[1]]()
