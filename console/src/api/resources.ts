@@ -77,8 +77,12 @@ export class OperationStarter {
   }
 }
 
-/** Application teams control a pipeline's operations through the pipeline. */
+/** Application teams control a pipeline's operations through the pipeline, and cancel a recovery drill through its application. */
 export function controlOperation({ metadata, spec }: Operation, verb: 'approve' | 'reject' | 'pause' | 'resume' | 'cancel') {
+  if (spec.type === 'recovery-drill' && verb === 'cancel') {
+    return send<OperationResponse>('POST', apiPath('applications', spec.target?.name ?? '', 'operations', metadata.name, verb));
+  }
+
   const pipeline = spec.target?.kind === 'pipelines' && verb !== 'approve' && verb !== 'reject' && spec.target.name;
   return pipeline
     ? send<OperationResponse>('POST', apiPath('pipelines', pipeline, 'operations', metadata.name), { verb })

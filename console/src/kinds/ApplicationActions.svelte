@@ -1,10 +1,12 @@
-<!-- Toolbar buttons that restart, scale, roll back or restore an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
+<!-- Toolbar buttons that restart, scale, roll back, drill or restore an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { OperationStarter } from '../api/resources';
+  import { scopes } from '../api/scopes.svelte';
   import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import RestoreApplicationDialog from '../components/databases/RestoreApplicationDialog.svelte';
+  import RecoveryDrillDialog from '../components/delivery/RecoveryDrillDialog.svelte';
   import RollBackButton from '../components/delivery/RollBackButton.svelte';
   import EditButton from '../components/resources/EditButton.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
@@ -21,6 +23,7 @@
 
   const application = $derived(live.applications[name]);
   const isRollingOut = $derived(!!application?.status.canary || isRestarting(live.operations, name));
+  const isDevTest = $derived(scopes.zoneOf(application?.metadata.scope ?? '')?.metadata.name === 'dev-test');
   // The autoscaler would overwrite a fixed number of instances.
   const scalingFields = $derived([...(application?.spec.autoscale ? [] : ['instances']), ...(application?.spec.sdk ? [] : ['autoscale'])]);
 
@@ -41,6 +44,11 @@
   />
   {#if !application.spec.singleton && !application.spec.members}<EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />{/if}
   {#if application.spec.release}<RollBackButton {application} />{/if}
+  {#if application.spec.release && !application.spec.sdk && isDevTest}
+    <ActionButton label={t().workflows['recovery-drill']} permission="applications.exec" blocked={isRollingOut && t().rollout.states.progressing}>
+      {#snippet dialog(onclose)}<RecoveryDrillDialog application={name} {onclose} />{/snippet}
+    </ActionButton>
+  {/if}
   {#if !application.spec.sdk}
     <ActionButton label={t().workflows.exec} permission="applications.exec">
       {#snippet dialog(onclose)}

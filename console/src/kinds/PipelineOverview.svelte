@@ -80,7 +80,7 @@
     {#if source}<WorkflowButton type="pipeline-run" params={{ pipeline: name }} subject={name} permission="releases.create" />{/if}
   {/snippet}
   <Table label={text.releases} columns={[text.release, text.commit, { numeric: text.tests }, ...stages.map((it) => it.name)]} items={releases}>
-    {#snippet row({ metadata, spec, status: { stages: records } })}
+    {#snippet row({ metadata, spec, status: { stages: records, drills } })}
       {@const release = idOf(metadata)}
       <td><a href={pathTo('releases', release)}>{metadata.name}</a></td>
       <td>
@@ -89,13 +89,22 @@
         {:else if spec.origin !== 'built'}<StatusLabel tone="warning">{text.unverified}</StatusLabel>{/if}
       </td>
       <td class="number">{spec.tests.passed}</td>
-      {#each stages as { name: stage }, index (stage)}
+      {#each stages as { name: stage, recovery_drill: required }, index (stage)}
         {@const outcome = records[stage]?.outcome}
+        {@const drill = drills?.[stage]}
         <td>
           {#if outcome}<StatusLabel tone={TONES[outcome]}>{text.outcomes[outcome]}</StatusLabel>
           {:else if index === 0 || records[stages[index - 1]!.name]?.outcome === 'verified'}
             <WorkflowButton type="rollout" params={{ release, stage }} subject="{release} → {stage}" permission="releases.promote" />
           {:else}–{/if}
+          {#if drill}
+            {@const isOutdated = required && (required.load !== drill.commands.load || required.check !== drill.commands.check)}
+            <a href={pathTo('operations', drill.report)}>
+              {#if !drill.passed}<StatusLabel tone="critical">{text.drill.failed}</StatusLabel>
+              {:else if isOutdated}<StatusLabel tone="warning">{text.drill.outdated}</StatusLabel>
+              {:else}<StatusLabel tone="ok">{text.drill.passed}</StatusLabel>{/if}
+            </a>
+          {:else if required && outcome}<StatusLabel tone="warning">{text.drill.missing}</StatusLabel>{/if}
         </td>
       {/each}
     {/snippet}

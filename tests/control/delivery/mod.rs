@@ -1,6 +1,7 @@
 //! The delivery service: pipelines, releases and rollouts.
 
 mod deployments;
+pub(crate) mod drills;
 mod pipelines;
 pub(crate) mod releases;
 pub(crate) mod workflows;

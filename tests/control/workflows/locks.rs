@@ -63,6 +63,7 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
     (WAVES, WAVES, ""),
     ("drain-member undrain-member", POOLS, POOLS),
     ("restart", "restart", "restart"),
+    ("recovery-drill", "recovery-drill", ""),
     ("backup-volume", "backup-volume", ""),
     (SERVICE_DATA, SERVICE_DATA, ""),
     (MEMBERS, MEMBERS, ""),
@@ -92,7 +93,9 @@ fn params(kind: &str) -> Value {
         }
         "upgrade-database" => json!({"database": UNIT, "version": "18.6"}),
         "restore" | "delete-copy" => json!({"database": UNIT, "copy": "old"}),
-        "restore-application" | "restart" | "backup-volume" => json!({"application": "shop"}),
+        "restore-application" | "restart" | "backup-volume" | "recovery-drill" => {
+            json!({"application": "shop"})
+        }
         "backup-service" => json!({"service": "shop"}),
         "restore-service" => json!({"service": "shop", "backup": "a"}),
         "import-service" => json!({"service": "shop", "sha256": ""}),

@@ -13,6 +13,7 @@ const COVERED: &[&[&str]] = &[
     crate::cloud::workflows::KINDS,
     crate::databases::workflows::KINDS,
     crate::hosts::stateful::KINDS,
+    crate::delivery::drills::KINDS,
     crate::delivery::workflows::KINDS,
     crate::databases::imports::KINDS,
     crate::apiserver::key_workflows::KINDS,

@@ -39,13 +39,15 @@ class Member:
         cluster.apply("Tenant", TENANT)
         cluster.apply("Project", "runtime")
         cluster.apply("Environment", "dev", zone="dev-test", quota={"cpu": 32, "memory_mib": 16384, "storage_gib": 64})
+        self.sign_in(DEV)
 
+    def sign_in(self, scope):
         # DUJIANG_DATA would select the operator's certificate.
         self.variables = {name: value for name, value in os.environ.items() if not name.startswith("DUJIANG_")}
         self.variables["XDG_CONFIG_HOME"] = str(Path(WORKSPACE.name, "config"))
 
         name = unique("developer")
-        added = json.loads(dujiang("member", "add", name, "--role", f"member@{DEV}", "--scope", TENANT, "-o", "json"))
+        added = json.loads(dujiang("member", "add", name, "--role", f"member@{scope}", "--scope", TENANT, "-o", "json"))
         password = unique("a-new-password")
         self.run("login", CONSOLE, "--user", f"{name}@{TENANT}", stdin=f"{added['one_time_password']}\n{password}\n{password}\n")
 

@@ -14,6 +14,11 @@
 
   const mutation = new Mutation();
   const isRequester = $derived(operation.spec.requested_by === session.user);
+
+  function permissionFor(verb: string) {
+    if (operation.spec.type === 'recovery-drill' && verb === 'cancel') return 'applications.exec';
+    return operation.spec.target?.kind === 'pipelines' ? 'releases.promote' : 'operations.create';
+  }
 </script>
 
 <div class="toolbar">
@@ -34,7 +39,7 @@
   {#each availableControls(operation) as verb (verb)}
     <ActionButton
       label={t().operations.controls[verb]}
-      permission={operation.spec.target?.kind === 'pipelines' ? 'releases.promote' : 'operations.create'}
+      permission={permissionFor(verb)}
       onclick={() => mutation.run(() => controlOperation(operation, verb))}
     />
   {/each}

@@ -1,6 +1,15 @@
 /** English messages: pipelines, rollouts and standards. */
 export const messages = {
   delivery: {
+    drill: {
+      load: 'Load command',
+      check: 'Check command',
+      hint: 'Leave both commands empty if the application’s pipeline stage defines the drill.',
+      passed: 'Drill passed',
+      failed: 'Drill failed',
+      outdated: 'Drilled with other commands',
+      missing: 'Not drilled',
+    },
     stages: 'Stages',
     stage: 'Stage',
     release: 'Release',

@@ -1,6 +1,15 @@
 /** Chinese messages: pipelines, rollouts and standards. */
 export const messages = {
   delivery: {
+    drill: {
+      load: '负载命令',
+      check: '校验命令',
+      hint: '如果应用所在的流水线阶段已定义演练，请将两个命令留空。',
+      passed: '演练通过',
+      failed: '演练未通过',
+      outdated: '演练命令已变更',
+      missing: '未演练',
+    },
     stages: '阶段',
     stage: '阶段',
     release: '发布版本',

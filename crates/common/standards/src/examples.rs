@@ -38,8 +38,10 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
     let run = |(name, text): (&String, &String)| {
         let kind = match standard.scope.as_str() {
             "Migration" => FileKind::Migration,
+            "Promotion" => FileKind::Promotion,
             "OpenApi" => FileKind::OpenApi,
             "SpringConfig" => FileKind::Spring,
+            "ScheduledMethods" => FileKind::JavaSource,
             scope if DEPENDENCY_KINDS.contains(&scope) => FileKind::Sbom,
             _ if text.lines().any(|line| line.starts_with("kind:")) => FileKind::Yaml,
             _ => FileKind::Project,

@@ -11,11 +11,12 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::dependencies::match_advisories;
+use crate::effective_config;
 use crate::examples::test_examples;
-use crate::files::{SourceOptions, subjects_of_files};
+use crate::files::{SourceOptions, parse_files};
 use crate::kinds::StandardSpec;
 use crate::rulebook::{Finding, Report, Rulebook};
-use crate::subject::Subject;
+use crate::subject::{PROMOTION, Subject};
 
 /// The maximum size of a resource's spec, as JSON, that the group's rules may check outside the sandbox.
 const PLAIN_SPEC_BYTES_MAX: usize = 16 << 10;
@@ -77,6 +78,15 @@ pub enum Content {
         /// Context that the files do not contain, such as the zone and the previous OpenAPI document.
         options: SourceOptions,
     },
+    /// What the server knows about a release that is about to enter a stage. No file can supply these facts.
+    Promotion {
+        /// The name to which waivers refer: the pipeline's name, or the application's name for `dujiang app deploy`.
+        name: String,
+        /// The zone of the stage's environment.
+        zone: String,
+        /// The rule's input, such as the recovery drills that the release has passed.
+        facts: serde_json::Value,
+    },
     /// A release that cannot be read. Every check reports such a release as a finding.
     UnreadableRelease {
         /// The name of the release's pipeline.
@@ -87,7 +97,7 @@ pub enum Content {
 }
 
 impl Input {
-    /// Whether the input is a small resource that contains no SQL or OpenAPI document to parse.
+    /// Whether the input is a small resource that contains no SQL or document to parse.
     fn is_plain(&self) -> bool {
         let Content::Resource { document, .. } = &self.content else {
             return false;
@@ -95,6 +105,7 @@ impl Input {
 
         document.kind != MigrationSetSpec::KIND
             && document.spec.get("openapi").is_none()
+            && document.spec.get("documents").is_none()
             && document.spec.to_string().len() <= PLAIN_SPEC_BYTES_MAX
     }
 
@@ -114,10 +125,14 @@ impl Input {
                     .collect()
             }
             Content::Files { files, options } => {
-                let mut subjects = subjects_of_files(files, options);
+                let mut subjects = parse_files(files, options);
                 subjects.retain(|subject| !has_resource || subject.kind != ApplicationSpec::KIND);
                 subjects
             }
+            Content::Promotion { name, zone, facts } => vec![Subject {
+                zone: zone.clone(),
+                ..Subject::new(PROMOTION, name, Ok(facts.clone()))
+            }],
             Content::UnreadableRelease { name, cause } => {
                 vec![Subject::unreadable("Release", name, cause.clone())]
             }
@@ -163,6 +178,7 @@ impl Job {
                     .iter()
                     .flat_map(|input| input.subjects(has_resource))
                     .collect();
+                effective_config::resolve(&mut subjects);
                 match_advisories(&mut subjects, advisories);
                 rulebook.check(&subjects, *now)
             }

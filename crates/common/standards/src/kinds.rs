@@ -40,7 +40,7 @@ pub struct StandardSpec {
     /// The chapter of the standards handbook that the standard belongs to.
     pub category: Category,
     /// The kind of subject: a resource kind such as `Application`, or `Migration`, `OpenApi`, `SpringConfig`, `Sbom`,
-    /// `Licenses` or `Vulnerabilities`.
+    /// `Licenses`, `Vulnerabilities` or `Promotion`.
     pub scope: String,
     /// The zones in which the standard applies. An empty list means all zones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::settings::ConfigSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_iaas::money::Money;
 use dujiang_sbom::Inventory;
@@ -11,13 +12,14 @@ use serde_json::{Value, json};
 
 use crate::input_error::InputError;
 use crate::positions::{Positions, line_at};
-use crate::{openapi, sql};
+use crate::{openapi, scheduled, spring, sql};
 
 /// The resource kinds that standards can have as their scope, with their plurals.
-pub const RESOURCE_KINDS: [(&str, &str); 12] = [
+pub const RESOURCE_KINDS: [(&str, &str); 13] = [
     ("Api", "apis"),
     ("Application", "applications"),
     ("BackupRepository", "backuprepositories"),
+    ("Config", "configs"),
     ("DataCenter", "datacenters"),
     ("Environment", "environments"),
     ("FlowRule", "flowrules"),
@@ -28,15 +30,19 @@ pub const RESOURCE_KINDS: [(&str, &str); 12] = [
     ("Unit", "units"),
     ("Volume", "volumes"),
 ];
-/// The kinds of subject that come from source files. Together with the resource kinds, these are the possible scopes of
-/// a standard.
-pub(crate) const SOURCE_KINDS: [&str; 6] = [
+/// The kind of the subject that describes a release as it enters a stage.
+pub(crate) const PROMOTION: &str = "Promotion";
+/// The kinds of subject that come from a release or its source files. Together with the resource kinds, these are the
+/// possible scopes of a standard.
+pub(crate) const SOURCE_KINDS: [&str; 8] = [
     "Migration",
     "OpenApi",
-    "SpringConfig",
+    spring::KIND,
+    scheduled::KIND,
     "Sbom",
     "Licenses",
     "Vulnerabilities",
+    PROMOTION,
 ];
 
 /// One thing that standards check, such as a resource, a migration, an OpenAPI document or an SBOM, with the facts that
@@ -113,7 +119,40 @@ impl Subject {
         )
     }
 
-    /// The subjects of a resource: the resource itself, and any migrations or OpenAPI document that it contains. `old`
+    /// One subject for the facts of each document in the Spring configuration `text`.
+    pub(crate) fn spring(name: &str, text: &str, documents: Vec<Value>) -> Vec<Self> {
+        let text = Arc::from(text);
+        let located = |(document, facts)| Self {
+            source: Some(Source {
+                text: Arc::clone(&text),
+                document,
+                prefix: String::new(),
+                is_flat: false,
+            }),
+            ..Self::new(spring::KIND, name, Ok(facts))
+        };
+        documents.into_iter().enumerate().map(located).collect()
+    }
+
+    /// The subjects of a document in a `Config`. A running program can load any stored document of its environment, so
+    /// the document counts as active whatever its profile is.
+    fn stored_document(name: &str, key: &str, text: &str) -> Vec<Self> {
+        let text = text.trim_start_matches('\u{feff}');
+        let mut subjects = match spring::of_nacos_document(key, text) {
+            Ok(documents) => Self::spring(name, text, documents),
+            Err(error) => vec![Self::new(spring::KIND, name, Err(error))],
+        };
+
+        for subject in &mut subjects {
+            subject.file = Some(key.to_owned());
+            if let Ok(facts) = &mut subject.facts {
+                facts["is_active"] = true.into();
+            }
+        }
+        subjects
+    }
+
+    /// The subjects of a resource: the resource itself, and any migrations or documents that it contains. `old`
     /// is the resource's previous version.
     pub fn of_resource(document: &Document, old: Option<&Document>) -> Vec<Self> {
         let name = document.name();
@@ -138,6 +177,14 @@ impl Subject {
                 ..Self::migration(name, &candidate, &mut constraints)
             };
             subjects.extend(migrations.map(parse));
+        } else if document.kind == ConfigSpec::KIND {
+            for (key, text) in spec["documents"].as_object().into_iter().flatten() {
+                subjects.extend(Self::stored_document(
+                    name,
+                    key,
+                    text.as_str().unwrap_or_default(),
+                ));
+            }
         } else if let Some(openapi) = spec.get("openapi") {
             subjects.push(Self::openapi(
                 name,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::bucket::{BucketBacked, BucketSpec};
+use dujiang_api::documents::{SHARED_CONFIG, shared_key_owner};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
@@ -22,6 +23,7 @@ use dujiang_pki::ApplicationKeys;
 use dujiang_types::secret::ENCRYPTED_PREFIX;
 use dujiang_types::{AppId, Code};
 
+use crate::documents;
 use crate::keys::ApplicationCredentials;
 
 pub(crate) struct ApplicationAdmission;
@@ -42,6 +44,10 @@ impl AdmissionStep for ApplicationAdmission {
             .as_ref()
             .filter(|new| new.kind == ApplicationSpec::KIND)
         {
+            if old.is_none() {
+                documents::check_application_name(new.name())?;
+            }
+
             let old = old.and_then(|old| typed(old).ok()).map(|old| old.spec);
             check_platform_support(
                 context.unguarded(),
@@ -86,9 +92,15 @@ impl AdmissionStep for ApplicationAdmission {
             }
             ConfigSpec::KIND => {
                 let mut config = typed::<ConfigSpec>(new)?;
+                let stored = old.and_then(|old| typed::<ConfigSpec>(old).ok());
+                documents::admit(
+                    context.unguarded(),
+                    &mut config,
+                    stored.map(|stored| stored.spec),
+                )?;
                 config
                     .status
-                    .record(&config.spec.values, &caller.name, context.now());
+                    .record(&config.spec, &caller.name, context.now());
                 *new = config.to_document();
                 return Ok(());
             }
@@ -341,7 +353,7 @@ pub fn check_privileges(
 
 /// Rejects an `exec` command in this application if the command would run as the platform's own operating system user.
 /// The check is for callers without an operator certificate.
-pub(crate) fn check_command(spec: &ApplicationSpec) -> ApiResult<()> {
+pub fn check_command(spec: &ApplicationSpec) -> ApiResult<()> {
     if required_privileges(spec, None, nix::unistd::geteuid().is_root())
         .contains(&Privilege::Unisolated)
     {
@@ -377,14 +389,22 @@ fn encrypt(
     context: &AdmissionContext<'_>,
     mut secret: Object<SecretSpec>,
 ) -> ApiResult<Object<SecretSpec>> {
-    let application = context
-        .reader
-        .get::<ApplicationSpec>(secret.id())
-        .ok_or_else(|| ApiError::not_found(ApplicationSpec::KIND, secret.id()))?;
+    let reader = &context.reader;
+    let owner = match reader.get::<ApplicationSpec>(secret.id()) {
+        Some(application) => application.metadata.clone(),
+        None if secret.name() == SHARED_CONFIG => {
+            let environment = reader.get::<EnvironmentSpec>(&secret.scope().id());
+            shared_key_owner(
+                secret.scope(),
+                environment.map(|environment| &environment.metadata),
+            )
+        }
+        None => return Err(ApiError::not_found(ApplicationSpec::KIND, secret.id())),
+    };
 
     let key = context
         .extension::<ApplicationCredentials>()
-        .application_keys(&application.metadata);
+        .application_keys(&owner);
     encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
 }
 

@@ -34,7 +34,7 @@ pub struct Command<'a> {
 }
 
 /// Reads the application `id`. Fails if the application does not exist, is suspended or is deleted.
-pub(crate) async fn require_active(cluster: &Cluster, id: &AppId) -> ApiResult<Application> {
+pub async fn require_active(cluster: &Cluster, id: &AppId) -> ApiResult<Application> {
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     if !application.is_active() {
         return Err(rejected(format!(

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_api::command::{CommandOutput, CommandResult, ExecCommand, RunScheduled};
+use dujiang_api::command::{
+    CommandOutput, CommandResult, ExecCommand, RecoveryDrill, RunScheduled,
+};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::{ProcessSpec, TIMEOUT_S_MAX};
@@ -217,7 +219,8 @@ async fn get_command_output(
     }))
 }
 
-/// Stops a command that the caller has requested, within the application's grace period.
+/// Stops a command that the caller has requested, within the application's grace period. Also cancels the
+/// application's recovery drill, whoever has requested the drill.
 #[utoipa::path(post, path = "/v1/applications/{name}/operations/{id}/cancel", tag = "operations",
     params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = Operation)))]
 async fn cancel_command(
@@ -226,7 +229,12 @@ async fn cancel_command(
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<Json<Operation>> {
     transaction(|| async {
-        let mut operation = own_command(&cluster, &caller, &name, &id).await?;
+        let mut operation = match cluster.resources.get::<OperationSpec>(&id).await? {
+            Some(drill) if drill.spec.is::<RecoveryDrill>() && drill.spec.target.name == name => {
+                drill
+            }
+            _ => own_command(&cluster, &caller, &name, &id).await?,
+        };
         dujiang_workflow::cancel(&mut operation, &caller.name, cluster.now())?;
         cluster.save(operation).await.map(Json)
     })

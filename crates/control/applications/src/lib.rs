@@ -6,6 +6,7 @@ mod canary;
 mod certificates;
 pub mod commands;
 mod controller;
+mod documents;
 mod domains;
 mod exec;
 mod handlers;
@@ -15,7 +16,7 @@ mod rollout;
 mod scheduler;
 
 pub use admission::{
-    Privilege, check_not_service, check_privileges, check_routes, encrypt_values,
+    Privilege, check_command, check_not_service, check_privileges, check_routes, encrypt_values,
     required_privileges,
 };
 use dujiang_control_core::Extensions;

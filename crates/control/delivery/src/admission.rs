@@ -207,14 +207,20 @@ pub(crate) fn releases_in_use(reader: &Reader, scope: &Scope) -> Vec<String> {
         .collect()
 }
 
-/// Checks each stage of a pipeline against the stage's zone. Automatic promotion is allowed only in the dev/test zone,
-/// and privileges only outside that zone.
+/// Checks each stage of a pipeline against the stage's zone. Automatic promotion and recovery drills are allowed only in
+/// the dev/test zone, and privileges only outside that zone.
 fn check_stages(reader: &Reader, pipeline: &Pipeline) -> ApiResult<()> {
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
         let is_production = is_production(reader, &stage.scope(pipeline.scope()))?;
         if is_production && stage.automatic {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
+            )));
+        }
+
+        if is_production && stage.recovery_drill.is_some() {
+            return Err(ApiError::invalid(format!(
+                "spec.stages[{index}].recovery_drill: needs an environment in the dev/test zone"
             )));
         }
 

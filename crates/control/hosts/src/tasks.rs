@@ -239,6 +239,15 @@ pub async fn withdraw(cluster: &Cluster, operation: &Operation) -> ApiResult<()>
     records::commit(cluster, txn).await.map(drop)
 }
 
+/// Deletes all tasks of an operation like [`withdraw`], including the tasks that run in parallel.
+pub async fn withdraw_all(cluster: &Cluster, operation: &Operation) -> ApiResult<()> {
+    for key in records::keys_of(&cluster.unguarded_snapshot(), operation.id()) {
+        records::commit(cluster, Txn::new().delete(key)).await?;
+    }
+
+    Ok(())
+}
+
 /// Runs a short task on a host and waits for the outcome. Any server can call this function, which suits queries and
 /// work that is safe to repeat.
 ///

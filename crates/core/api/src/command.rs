@@ -42,11 +42,30 @@ params! {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub skip_bucket: bool,
     }
+    /// Tests whether an application's release survives the loss of a data center. The drill kills the processes of the
+    /// application's environment in one data center, and is allowed only in the dev/test zone.
+    RecoveryDrill = "recovery-drill", |params| target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+        /// The load and the check. Omit them if the application's pipeline stage has a `recovery_drill`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub commands: Option<DrillCommands>,
+    }
     /// Replaces an application's instances, one data center at a time.
     RestartApplication = "restart", |params| target(&params.application), {
         /// The name of the application.
         pub application: AppId,
     }
+}
+
+/// The two shell commands of a recovery drill. Both run in the sandbox, with the release's files and bindings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrillCommands {
+    /// Sends requests to `APPLICATION_URL` until it is stopped, and prints `ack ID` for each acknowledged write.
+    pub load: String,
+    /// Reads the acknowledged IDs from standard input, and exits with status 0 if all those writes exist.
+    pub check: String,
 }
 
 /// The request that tells a host to run a one-off command with an application's code and bindings, such as its database

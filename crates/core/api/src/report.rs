@@ -245,6 +245,8 @@ pub enum Dependency {
     Predecessor,
     /// The instance waits until the host can enforce the isolation that production requires.
     Sandbox,
+    /// The end of a recovery drill, which keeps the instance's environment down in this data center.
+    Drill,
 }
 
 impl Dependency {
@@ -264,6 +266,7 @@ impl Dependency {
             Self::ReleaseCommand => "the release command",
             Self::Predecessor => "an earlier instance to stop",
             Self::Sandbox => "a host that enforces isolation",
+            Self::Drill => "the end of a recovery drill",
         };
 
         format!("waiting for {name}")

@@ -19,7 +19,7 @@ use dujiang_api::readiness::PreflightCheck;
 use dujiang_database::command::Command;
 use dujiang_database::import::DumpTask;
 use dujiang_database::report::DatabaseReport;
-use dujiang_types::{AppId, HostId, OperationId, UnitId};
+use dujiang_types::{AppId, HostId, OperationId, Scope, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -69,6 +69,14 @@ pub enum Work {
     Preflight(PreflightCheck),
     /// Makes the host cause a deliberate fault for a drill.
     Fault(HostFault),
+    /// Kills the host's processes of one environment, and keeps them down until the task is withdrawn. While they are
+    /// down, the task's progress is the list of their names. The task succeeds when its time is up.
+    Outage {
+        /// The environment whose instances, replicas, caches and members are killed.
+        environment: Scope,
+        /// Seconds after which the host ends the outage without being told to.
+        seconds: u32,
+    },
     /// Returns the `BuildInfo` of each installed version of Dujiang that can run on the host.
     ListBuilds,
     /// Makes the host run an installed version of Dujiang. It succeeds once the restarted processes are ready.
@@ -109,6 +117,7 @@ impl Work {
             | Self::Member(_)
             | Self::Preflight(_)
             | Self::Fault(_)
+            | Self::Outage { .. }
             | Self::RepairMember => false,
             // The runner recognizes a run that it has started before.
             Self::ResolveBranch { .. }

@@ -17,7 +17,7 @@ use dujiang_service::{lease_thread, lock};
 use dujiang_types::UnitId;
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::cache::{self, ResourceCache};
@@ -33,8 +33,8 @@ use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
 use crate::{
-    cache_file, commands, executor, faults, host_key, host_stats, jwks, purge, reserve, server,
-    trust,
+    cache_file, commands, executor, faults, host_key, host_stats, jwks, outages, purge, reserve,
+    server, trust,
 };
 
 /// Time for all replicas to stop when the host shuts down.
@@ -233,9 +233,13 @@ impl Agent {
                 self.keyring
                     .ensure(&self.shared.control, &resources, &name)
                     .await;
+                self.begin_outages(&resources).await;
                 self.reconcile_tasks(&resources).await;
                 if resync.try_start(Instant::now()) {
-                    self.instances.apply(&resources, self.keyring.get()).await;
+                    let outages = self.shared.outages.environments();
+                    self.instances
+                        .apply(&resources, self.keyring.get(), &outages)
+                        .await;
                 }
             } else if resources.is_removed {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
@@ -263,6 +267,7 @@ impl Agent {
                 }
                 Ok(()) = self.renewals.changed() => true,
                 () = self.downloads.notified() => true,
+                () = self.shared.outages.changed.notified() => true,
             };
             if is_event || !is_ready {
                 resync.record_activity(Instant::now());
@@ -278,6 +283,35 @@ impl Agent {
                 host.agent_address(),
             ))
         });
+    }
+
+    /// Kills the processes of each environment for which a recovery drill has just requested an outage.
+    async fn begin_outages(&mut self, resources: &ResourceCache) {
+        while let Some((environment, reply)) = self.shared.outages.begin_next() {
+            tracing::warn!(%environment, "killing the processes of an environment for a recovery drill");
+
+            let mut names = Vec::new();
+            for (id, application) in &resources.applications {
+                if *application.scope() == environment {
+                    names.extend(self.instances.abandon(id, &application.metadata.uid));
+                }
+            }
+
+            // Without its handle, a replica is not reported, and neither renews a lease nor gives a promise.
+            for (id, unit) in &resources.units {
+                if *unit.scope() == environment
+                    && let Some(handle) = lock(&self.shared.handles).remove(id)
+                {
+                    handle.is_abandoned.store(true, Ordering::Relaxed);
+                    names.push(format!("guard-{id}"));
+                }
+            }
+
+            let records = self.shared.options.dir().join("run");
+            let killed = spawn_blocking(move || outages::kill_trees(&records, names)).await;
+            // The send fails only if the outage has already ended.
+            let _ = reply.send(killed.unwrap_or_else(|error| Err(error.into())));
+        }
     }
 
     /// Spawns a task for each unit with a local replica, and removes finished tasks.
@@ -316,9 +350,11 @@ impl Agent {
             !task.is_finished()
         });
 
+        let outages = self.shared.outages.environments();
         let idle: Vec<(UnitId, Arc<Unit>)> = resources
             .units_on(host)
             .filter(|(name, _)| !self.tasks.contains_key(*name))
+            .filter(|(_, unit)| !outages.contains(unit.scope()))
             .map(|(name, unit)| (name.clone(), Arc::clone(unit)))
             .collect();
         for (name, unit) in idle {

@@ -125,6 +125,17 @@ impl Executor for HostExecutor {
                 task,
             )),
             Work::RepairMember => Box::pin(self.shared.member.repair(task)),
+            Work::Outage {
+                environment,
+                seconds,
+            } => Box::pin(async move {
+                let limit = Duration::from_secs((*seconds).into());
+                let records = self.shared.options.dir().join("run");
+                self.shared
+                    .outages
+                    .run(environment, limit, &records, task)
+                    .await
+            }),
             Work::Fault(fault) => Box::pin(async move {
                 let shared = Arc::clone(&self.shared);
                 let fault = fault.clone();

@@ -1,6 +1,7 @@
 //! State that a replica's task shares with the reporter and the HTTP server: observations, leases and
 //! promises.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use dujiang_api::health::ReplicaHealth;
@@ -44,6 +45,8 @@ pub(crate) struct ReplicaHandle {
     lease: Mutex<Option<HeldLease>>,
     /// Wakes the task of a standby that has received the lease for its promotion.
     pub(crate) granted: Notify,
+    /// Set when a recovery drill kills the replica. The replica's task then ends, instead of restarting PostgreSQL.
+    pub(crate) is_abandoned: AtomicBool,
     /// Weak references to the replica and its maintenance, set once the replica is open. The replica's task owns both.
     replica: OnceLock<(Weak<Replica>, Weak<Maintenance>)>,
 }
@@ -94,6 +97,7 @@ impl ReplicaHandle {
             declined_move: Mutex::default(),
             lease: Mutex::default(),
             granted: Notify::new(),
+            is_abandoned: AtomicBool::new(false),
             replica,
         }
     }

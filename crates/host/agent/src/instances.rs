@@ -1,6 +1,6 @@
 //! Runs the host's gateway, telemetry process and application instances.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -10,9 +10,9 @@ use dujiang_api::report::InstanceReport;
 use dujiang_pki::{Keyring, Role};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec, tail};
-use dujiang_types::Secret;
 use dujiang_types::keys::KeyName;
 use dujiang_types::units_file::UnitsFile;
+use dujiang_types::{AppId, Scope, Secret};
 use tokio::sync::watch;
 
 use crate::cache::ResourceCache;
@@ -80,8 +80,13 @@ impl Instances {
         }
     }
 
-    /// Starts, replaces and stops processes and Pods to match the resources.
-    pub(crate) async fn apply(&mut self, resources: &ResourceCache, keyring: Option<&Keyring>) {
+    /// Starts, replaces and stops processes and Pods to match the resources. Nothing starts in the environments `outages`.
+    pub(crate) async fn apply(
+        &mut self,
+        resources: &ResourceCache,
+        keyring: Option<&Keyring>,
+        outages: &BTreeSet<Scope>,
+    ) {
         let Some(dc) = resources
             .data_centers
             .get(&self.options.dc)
@@ -149,6 +154,7 @@ impl Instances {
             keyring,
             instance_key: self.instance_key.as_ref(),
             units: &units,
+            outages,
             storage: self.storage.prepared.as_deref(),
         };
         self.dmz
@@ -172,6 +178,13 @@ impl Instances {
         self.pods.apply(&view, pods).await;
         self.processes.apply(&view, processes).await;
         self.track_keys(resources, keyring, &keys);
+    }
+
+    /// Ends the supervision of an application's processes and of its cache, and returns their names.
+    pub(crate) fn abandon(&mut self, application: &AppId, uid: &str) -> Vec<String> {
+        let mut names = self.processes.abandon(uid);
+        names.push(self.caches.abandon(application));
+        names
     }
 
     fn load_instance_key(&mut self) {

@@ -36,6 +36,7 @@ pub mod member;
 mod member_tasks;
 mod metrics;
 mod options;
+mod outages;
 mod preflight;
 mod purge;
 mod reporter;

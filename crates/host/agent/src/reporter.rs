@@ -222,6 +222,15 @@ impl Reporter {
             renew.extend(epoch.map(|epoch| (handle.unit.clone(), epoch)));
         }
 
+        // A lost host neither renews nor releases a lease, so the leases of a drill's environment must expire too.
+        let mut singletons = self.shared.singletons.requests();
+        let outages = self.shared.outages.environments();
+        for application in resources.applications.values() {
+            if outages.contains(application.scope()) {
+                singletons.remove(&application.metadata.uid);
+            }
+        }
+
         self.sequence += 1;
         let report = AgentReport {
             dc: self.shared.options.dc.clone(),
@@ -233,7 +242,7 @@ impl Reporter {
             instances: self.shared.instances(),
             caches: lock(&self.shared.caches).clone(),
             renew,
-            singletons: self.shared.singletons.requests(),
+            singletons,
             replica_stats: stats,
             keys: self.shared.loaded_keys.report(
                 resources

@@ -24,6 +24,7 @@ use crate::loaded_keys::LoadedKeys;
 use crate::member::MemberHandle;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
+use crate::outages::Outages;
 use crate::runners::Builds;
 use crate::singleton_leases::SingletonLeases;
 
@@ -42,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) member: Arc<MemberHandle>,
     pub(crate) metrics: Metrics,
     pub(crate) singletons: Arc<SingletonLeases>,
+    pub(crate) outages: Outages,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     /// The units that still have a data directory on this host, although they have no replica here and are not purged.
     pub(crate) unassigned_units: Mutex<Vec<UnitId>>,
@@ -89,6 +91,7 @@ impl Shared {
             member: Arc::default(),
             metrics: Metrics::default(),
             singletons: Arc::default(),
+            outages: Outages::default(),
             handles: Mutex::default(),
             unassigned_units: Mutex::default(),
             instances: Mutex::default(),

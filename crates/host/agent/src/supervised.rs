@@ -93,6 +93,11 @@ impl ProcessSet {
         }
     }
 
+    /// Ends the supervision of a process without sending it a signal. The process is not restarted when it exits.
+    pub(crate) fn abandon(&mut self, name: &str) {
+        self.running.remove(name);
+    }
+
     /// Stops a process. The next [`Self::apply`] starts it again.
     pub(crate) async fn stop_until_applied(&mut self, name: &str) {
         if let Some((_, supervisor)) = self.running.remove(name) {

@@ -440,7 +440,7 @@ impl HostState {
                 let running = self
                     .instances(&assignment, &world.state())
                     .unwrap_or_default();
-                let killed = if world.state().ignores_outages {
+                let killed = if world.state().ignoring_outages.contains(name) {
                     Vec::new()
                 } else {
                     running.into_keys().collect()

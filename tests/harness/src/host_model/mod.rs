@@ -8,6 +8,7 @@ mod cache;
 pub mod conformance;
 mod content;
 mod database;
+mod drill;
 mod host;
 mod injected_bug;
 mod member;

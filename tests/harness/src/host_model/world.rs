@@ -91,8 +91,8 @@ pub struct WorldState {
     pub canaries: BTreeMap<AppId, CanarySample>,
     /// Every task that a host has started, in order.
     pub executed: Vec<(HostId, Work)>,
-    /// Whether the hosts accept the outage of a recovery drill, but kill no instance.
-    pub ignores_outages: bool,
+    /// The hosts that accept the outage of a recovery drill, but kill no instance.
+    pub ignoring_outages: BTreeSet<HostId>,
     /// Whether the hosts lack the space for another copy of a database.
     pub is_disk_full: bool,
     /// The IDs of the backups of buckets, volumes and services that restic fails to read.

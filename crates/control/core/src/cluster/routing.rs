@@ -9,9 +9,10 @@ use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
-use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DataCenterSpec};
+use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DEV_TEST, DataCenterSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::tls_certificate::TlsCertificateSpec;
+use dujiang_api::traffic_policy::TrafficPolicySpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_pki::covers_hostname;
 use dujiang_routing::table::{
@@ -33,6 +34,7 @@ const ROUTED_KINDS: &[&str] = &[
     EXTERNAL_SYSTEMS,
     HostSpec::PLURAL,
     SubscriptionSpec::PLURAL,
+    TrafficPolicySpec::PLURAL,
     UnitSpec::PLURAL,
 ];
 
@@ -171,6 +173,16 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         is_in_dmz: cache.is_in_dmz(application.scope()),
         metrics: spec.metrics.clone(),
         grants: grants(cache, application),
+        policies: cache
+            .referring::<TrafficPolicySpec>(&application.key())
+            .filter(|policy| policy.metadata.deleted_at.is_none())
+            .map(|policy| {
+                (
+                    policy.name().to_owned(),
+                    policy.spec.resolved(policy.scope()),
+                )
+            })
+            .collect(),
         cache: cache
             .get::<DurableCacheSpec>(name)
             .and_then(|durable| durable.status.route()),
@@ -274,6 +286,11 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
         );
     }
 
+    // The load and the check of a recovery drill call the application with the application's own identity.
+    if cache.is_in_zone(environment, DEV_TEST) && neighbors.iter().all(|other| other.id() != name) {
+        neighbors.push(application);
+    }
+
     let everything = |caller: &str| Grant {
         caller: caller.to_owned(),
         prefixes: vec!["/".to_owned()],
@@ -351,6 +368,15 @@ impl Outdated {
 
         for id in new.certificates.changed_keys(&old.certificates) {
             outdated.applications.insert(id.clone());
+        }
+
+        for id in new.traffic_policies.changed_keys(&old.traffic_policies) {
+            let versions = [old, new]
+                .into_iter()
+                .filter_map(|cache| cache.traffic_policies.get(id));
+            outdated
+                .applications
+                .extend(versions.map(|policy| policy.spec.application.clone()));
         }
 
         for id in new.applications.changed_keys(&old.applications) {

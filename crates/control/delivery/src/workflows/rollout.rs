@@ -8,7 +8,8 @@
 //! 3. `start`, `verify`, `analyze`: start the release as a canary, probe it, and send it more customers step by step.
 //! 4. `switch`, `finalize`: send all customers to the canary, and wait until the old instances have stopped. `finalize`
 //!    is the point of no return.
-//! 5. `contract`, `record`: apply the migrations that contract the schema, and mark the release as verified.
+//! 5. `contract`, `record`: apply the migrations that contract the schema, and mark the release as verified. If the
+//!    stage has a recovery drill, `record` first runs the drill.
 //!
 //! For example, `orders-42` starts beside `orders-41` at 14:00, and gets 10% of the requests at 14:02. If its error
 //! rate is worse than the stage allows, all requests return to `orders-41`, which still works with the expanded schema.
@@ -40,10 +41,13 @@ use dujiang_workflow::{Progress, Step};
 
 use super::plan::{Mode, Plan, Records, RolloutRequest, put};
 use super::{canary, first_rollout, release_command, schema};
+use crate::drill::gate;
 
 const MIGRATION_TIMEOUT_S: u64 = 24 * 3600;
 /// The timeout of a step that waits for instances: ten minutes for old instances to stop, and the longest start timeout.
 const INSTANCES_TIMEOUT_S: u64 = 600 + START_TIMEOUT_S_MAX as u64;
+/// The time for a recovery drill, which may first wait an hour for other drills of its environment.
+const DRILL_TIMEOUT_S: u64 = 2 * 3600;
 const QUOTED_FINDINGS_MAX: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +101,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             .timeout_s(INSTANCES_TIMEOUT_S)
             .point_of_no_return(),
         Step::new(RolloutStep::Contract, "contract").timeout_s(MIGRATION_TIMEOUT_S),
-        Step::new(RolloutStep::Record, "record").timeout_s(120),
+        Step::new(RolloutStep::Record, "record").timeout_s(DRILL_TIMEOUT_S),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(P::ACTION);
@@ -381,6 +385,9 @@ async fn advance<P: RolloutRequest>(
         RolloutStep::Finalize => {
             return finalize(ctx, records, is_rollback, progress, operation).await;
         }
+        RolloutStep::Record if !is_rollback && gate::is_due(&records.release, &records.stage) => {
+            return gate::run(ctx, &records.release, &records.stage, progress, operation).await;
+        }
         RolloutStep::Record => {
             warn_of_written_files(cluster, &progress.application, operation);
             operation.status.log(
@@ -532,6 +539,13 @@ async fn check(
             ),
         )
     }));
+    let drills = gate::passed(&records.release, &records.pipeline);
+    rules.extend(
+        drills
+            .iter()
+            .map(|drill| verdict("recovery-drill", drill.report.clone())),
+    );
+
     operation.status.log(
         "checked",
         format!("{} has a valid signature: {digest}", records.release.name()),

@@ -65,6 +65,7 @@ impl Caches {
     pub(crate) async fn apply(&mut self, view: &HostView<'_>) {
         let servers: Vec<LocalCache> = view
             .applications()
+            .filter(|(_, application)| !view.outages.contains(application.scope()))
             .filter_map(|(id, application)| LocalCache::of(view, id, application))
             .collect();
         let outdated: Vec<&LocalCache> = servers
@@ -118,6 +119,13 @@ impl Caches {
 
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
         self.processes.report()
+    }
+
+    /// Ends the supervision of an application's cache server, and returns the name of the server's process.
+    pub(crate) fn abandon(&mut self, application: &AppId) -> String {
+        let name = cache_process(application);
+        self.processes.abandon(&name);
+        name
     }
 
     pub(crate) async fn stop(&mut self) {

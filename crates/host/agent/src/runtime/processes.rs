@@ -140,6 +140,25 @@ impl Processes {
         }
     }
 
+    /// Ends the supervision of the processes of the application with this UID. Returns their names, including the
+    /// names of instances that are already stopping.
+    pub(crate) fn abandon(&mut self, application_uid: &str) -> Vec<String> {
+        let stopping = self
+            .stopping
+            .iter()
+            .map(|(name, stopping)| (name, &stopping.reservation));
+        let names: Vec<String> = stopping
+            .chain(&self.reservations)
+            .filter(|(_, reservation)| reservation.application_uid == application_uid)
+            .map(|(name, _)| name.clone())
+            .collect();
+
+        for name in &names {
+            self.instances.abandon(name);
+        }
+        names
+    }
+
     /// Writes a workload's files, and starts the download of its release if necessary. Returns the obstacle that keeps
     /// the workload from starting, if there is one.
     fn prepare(
@@ -681,7 +700,7 @@ fn volume_mount(
     Some(DesiredProcess {
         spec,
         address: view.host.socket(0),
-        can_start: true,
+        can_start: workload.waits_for != Some(Dependency::Drill),
         revision: 0,
     })
 }

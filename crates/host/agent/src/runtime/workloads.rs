@@ -1,9 +1,10 @@
 //! Derives each application's workloads, with their credentials and settings, from the resources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
+use dujiang_api::documents::{DOCUMENTS_FILE, Documents};
 use dujiang_api::host::HostSpec;
 use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTemplate};
 use dujiang_api::member_set::CLUSTER_SECRET;
@@ -14,7 +15,7 @@ use dujiang_assignment::{StorageAssignment, Work};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, ApplicationKeys, Bundle, Keyring};
 use dujiang_types::units_file::UnitsFile;
-use dujiang_types::{AppId, Secret, UnitId};
+use dujiang_types::{AppId, Scope, Secret, UnitId};
 use serde::Serialize;
 use serde_json::json;
 
@@ -33,6 +34,8 @@ pub(crate) struct HostView<'a> {
     /// The host-local secret from which the credentials of the host's programs are derived.
     pub(crate) instance_key: Option<&'a Secret>,
     pub(crate) units: &'a UnitsFile,
+    /// The environments that a recovery drill keeps down on this host.
+    pub(crate) outages: &'a BTreeSet<Scope>,
     /// The storage assignment whose files the host has written; `None` unless the host belongs to the object store.
     pub(crate) storage: Option<&'a StorageAssignment>,
 }
@@ -87,17 +90,39 @@ impl HostView<'_> {
         })
     }
 
-    /// The application's decrypted secrets. Returns `None` if a secret cannot be decrypted and the host has not yet
-    /// obtained the current key versions.
-    fn secrets(&self, name: &AppId, keys: &ApplicationKeys) -> Option<BTreeMap<String, Secret>> {
-        let Some(stored) = self.resources.secrets.get(name) else {
-            return Some(BTreeMap::new());
+    /// Decrypts stored secrets. Returns `None` if a secret cannot be decrypted and the host has not yet obtained the
+    /// current key versions.
+    fn decrypt(
+        &self,
+        stored: &BTreeMap<String, String>,
+        keys: &ApplicationKeys,
+    ) -> Option<BTreeMap<String, Secret>> {
+        let secrets = keys.decrypt_all(stored);
+        (secrets.len() == stored.len() || has_current_versions(self.keyring?, self.resources))
+            .then_some(secrets)
+    }
+
+    /// The application's secrets and documents, in plain text. Returns `None` while the host lacks a key.
+    fn decrypted_settings(
+        &self,
+        name: &AppId,
+        keys: &ApplicationKeys,
+    ) -> Option<(BTreeMap<String, Secret>, Documents)> {
+        let secrets = match self.resources.secrets.get(name) {
+            Some(stored) => self.decrypt(&stored.secrets, keys)?,
+            None => BTreeMap::new(),
         };
 
-        let secrets = keys.decrypt_all(&stored.secrets);
-        (secrets.len() == stored.secrets.len()
-            || has_current_versions(self.keyring?, self.resources))
-        .then_some(secrets)
+        let mut documents = Documents::default();
+        if let Some(config) = self.resources.configs.get(name) {
+            documents.own.clone_from(config.documents());
+        }
+        if let Some(shared) = self.resources.shared_documents.get(name) {
+            documents.shared.clone_from(&shared.documents);
+            documents.shared_secrets = self.decrypt(&shared.secrets, keys)?;
+        }
+
+        Some((secrets, documents))
     }
 
     fn has_password(&self, application: &AppId, unit: &UnitId) -> bool {
@@ -111,10 +136,10 @@ impl HostView<'_> {
         let mut workloads = Vec::new();
         for (name, application) in self.applications() {
             let keys = self.keys(name);
-            let secrets = keys
+            let decrypted = keys
                 .as_ref()
-                .and_then(|held| self.secrets(name, &held.keys));
-            let credentials = if secrets.is_some()
+                .and_then(|held| self.decrypted_settings(name, &held.keys));
+            let credentials = if decrypted.is_some()
                 && let Some(keys) = keys.clone()
             {
                 self.credentials(name, application, keys)
@@ -137,10 +162,16 @@ impl HostView<'_> {
                 .map(|config| config.values.clone())
                 .unwrap_or_default();
 
-            let settings = BTreeMap::from([
+            let (secrets, documents) = decrypted.unwrap_or_default();
+            let mut settings = BTreeMap::from([
                 (CONFIG_FILE, json_file(config)),
-                (SECRETS_FILE, json_file(secrets.unwrap_or_default())),
+                (SECRETS_FILE, json_file(secrets)),
             ]);
+            // The file exists even without documents, because adding a file to a Pod would restart the Pod.
+            if !application.spec.sdk {
+                settings.insert(DOCUMENTS_FILE, json_file(documents));
+            }
+
             let base = Workload {
                 name: name.clone(),
                 application: application.clone(),
@@ -167,6 +198,9 @@ impl HostView<'_> {
         }
 
         for workload in &mut workloads {
+            if self.outages.contains(workload.application.scope()) {
+                workload.waits_for = Some(Dependency::Drill);
+            }
             if workload.template.bucket.is_some()
                 && !self.resources.s3_gateways.contains_key(&workload.name)
             {

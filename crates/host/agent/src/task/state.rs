@@ -1,6 +1,7 @@
 //! The state of a replica's task: its last observation, running action, lease and timers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::report::ReplicaReport;
@@ -220,6 +221,10 @@ impl ReplicaTask {
     /// If the unit still has a replica on this host, the agent then starts another task, which installs an activated
     /// copy and uses the current settings.
     pub(super) fn exit(&self) -> Option<(Action, &'static str)> {
+        if self.handle.is_abandoned.load(Ordering::Relaxed) {
+            return Some((Action::StopNow, "a recovery drill has killed the replica"));
+        }
+
         let resources = self.context.resources.borrow();
         let takes_over = |other: &Arc<Unit>| {
             let exchange = other.status.exchange_after(self.local.epoch_seen);

@@ -224,8 +224,13 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
         stages.sort_by_key(|(_, record)| record.at);
 
         let stages = join(stages.iter().map(|(stage, record)| {
+            let drill = match status.drills.get(*stage) {
+                Some(drill) if drill.passed => " (drill passed)",
+                Some(_) => " (drill failed)",
+                None => "",
+            };
             format!(
-                "{stage}: {}",
+                "{stage}: {}{drill}",
                 json!(record.outcome).as_str().unwrap_or_default()
             )
         }));

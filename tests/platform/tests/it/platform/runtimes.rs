@@ -144,6 +144,13 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and r-nacos"]
+async fn nacos_clients_get_the_answers_of_an_independent_server() {
+    let cluster = empty_platform().await;
+    run_suite(&cluster, "Nacos", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "engines: needs root, SeaweedFS and PyPI"]
 async fn django_runs_unmodified() {
     let cluster = empty_platform().await;
@@ -190,6 +197,16 @@ async fn gitea_is_redeployed_moved_and_restored() {
 async fn shared_volume_is_visible_everywhere_and_restored() {
     let cluster = empty_platform().await;
     run(&mut python(&cluster, "shared_volume.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root"]
+async fn recovery_gate_stops_only_the_fragile_release() {
+    let cluster = empty_platform().await;
+    let phases = [
+        "deploy", "sound", "cancel", "crash", "stateful", "fragile", "bypass",
+    ];
+    run(python(&cluster, "recovery_gate.py").args(phases));
 }
 
 /// Runs phases of `services.py` on a new service of an engine.
@@ -244,6 +261,35 @@ async fn kafka_survives_faults() {
 #[ignore = "full: needs root and the service engines"]
 async fn kafka_returns_after_outages() {
     run_service_phases("kafka", &["outage", "region"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and the service engines"]
+async fn spring_cloud_serves_through_changes() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "spring_cloud.py").args(["deploy", "configuration", "redeploy", "moves"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and the service engines"]
+async fn spring_cloud_survives_data_center_loss() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "spring_cloud.py").args(["deploy", "loss"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and the service engines"]
+async fn spring_cloud_calls_are_traced_and_governed() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "spring_cloud.py").args([
+        "--small",
+        "deploy",
+        "failed_build",
+        "trace",
+        "policies",
+        "secrets",
+        "cohort",
+    ]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
