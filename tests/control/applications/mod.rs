@@ -3,4 +3,5 @@
 mod certificates;
 mod domains;
 mod durability;
+mod traffic_policies;
 pub(crate) mod workflows;

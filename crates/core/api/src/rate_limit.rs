@@ -16,6 +16,11 @@ impl Rate {
     pub const fn new(burst: u32, interval: Duration) -> Self {
         Self { burst, interval }
     }
+
+    /// Allows `count` events per second, with a burst of one second's events.
+    pub fn per_second(count: u32) -> Self {
+        Self::new(count, Duration::from_secs(1) / count.max(1))
+    }
 }
 
 /// Converts a wall-clock time to the duration since the Unix epoch, which a rate limiter takes as its `now` argument.

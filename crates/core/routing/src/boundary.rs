@@ -91,18 +91,52 @@ pub fn is_internal_path(path: &str) -> bool {
     }
 }
 
-fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+/// A request's path in the lenient reading of [`is_internal_path`], so that another spelling evades no traffic policy.
+#[derive(Debug)]
+pub struct LenientPath {
+    names: Vec<Vec<u8>>,
+    /// Whether the path has a disguised `..`, which could lead anywhere.
+    has_parent_segment: bool,
+}
+
+impl LenientPath {
+    /// Decodes a path, which must have no query.
+    pub fn new(path: &str) -> Self {
+        let decoded = percent_decode(&percent_decode(path.as_bytes()));
+        let names: Vec<_> = named_segments(&decoded).map(<[u8]>::to_vec).collect();
+        Self {
+            has_parent_segment: names.iter().any(|name| name == b".."),
+            names,
+        }
+    }
+
+    /// Whether a server could resolve the path to `prefix`, or to a path below `prefix`.
+    pub fn may_start_with(&self, prefix: &str) -> bool {
+        let mut names = self.names.iter();
+        self.has_parent_segment
+            || named_segments(prefix.as_bytes()).all(|expected| {
+                names
+                    .next()
+                    .is_some_and(|name| name.eq_ignore_ascii_case(expected))
+            })
+    }
+}
+
+fn named_segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    segments(path).filter(|segment| !matches!(segment, [] | [b'.']))
+}
+
+fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.split(|byte| matches!(byte, b'/' | b'\\'))
         .map(|segment| before(segment, b";?#\0").trim_ascii())
 }
 
 fn resolves_to_internal(path: &[u8]) -> bool {
-    let segments = segments(path);
-    if segments.clone().any(|segment| segment == b"..") {
+    if segments(path).any(|segment| segment == b"..") {
         return true;
     }
 
-    let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
+    let mut names = named_segments(path);
     let first = names.next().unwrap_or_default();
     let second = names.next().unwrap_or_default();
     let is =
@@ -119,7 +153,7 @@ fn before<'a>(bytes: &'a [u8], delimiters: &[u8]) -> &'a [u8] {
 }
 
 /// Decodes the `%XX` escapes in a URL path. An invalid escape is kept as it is.
-fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
+pub(crate) fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(rest.len());
     while let Some((&byte, tail)) = rest.split_first() {
         let digit = |at: usize| u8::try_from(char::from(*tail.get(at)?).to_digit(16)?).ok();

@@ -11,6 +11,7 @@ use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule, SessionAffinity};
+use dujiang_api::traffic_policy::TrafficPolicySpec;
 use dujiang_types::ids::SLOT_COUNT;
 use dujiang_types::import::is_alias;
 use dujiang_types::scope::{name_of, sibling_id};
@@ -107,6 +108,10 @@ pub struct CompiledApplication {
     pub affinity_hosts: Vec<AffinityHost>,
     /// The callers that may call the application, and the paths that each may use.
     pub grants: Vec<Grant>,
+    /// The application's traffic policies, by name.
+    pub policies: BTreeMap<String, TrafficPolicySpec>,
+    /// If the application has a canary, the applications whose requests can lead to that canary, including itself.
+    pub(crate) canary_callers: BTreeSet<AppId>,
     /// Whether the application runs behind sidecars.
     pub has_sidecars: bool,
     /// Whether the web process is a singleton.
@@ -160,6 +165,12 @@ impl CompiledApplication {
             fallbacks: others(true).chain(others(false)).collect(),
             affinity_hosts: affinity_hosts(table, host, route),
             grants: route.grants.clone(),
+            policies: route.policies.clone(),
+            canary_callers: if route.canary.is_some() {
+                table.transitive_callers(id)
+            } else {
+                BTreeSet::new()
+            },
             cache: route.cache,
             has_sidecars: route.has_sidecars,
             is_singleton: route.is_singleton,

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::authorization::{Caller, authorize};
 use crate::decision::{CompiledApplication, CompiledTable, HeaderText, Target};
+use crate::discovery::Callees;
 use crate::table::{ApplicationRoute, BackendRoute, Grant, Mode, RoutingTable, UnitRoute};
 
 /// The header that marks a direct call. Its value is the UID of the calling application. Gateways remove this header
@@ -43,6 +44,9 @@ pub struct SidecarRoutes {
     pub direct: Option<DirectTable>,
     /// The applications whose open direct calls may go on, even if new ones must take the gateway.
     pub callers: Vec<String>,
+    /// The applications that this application may call; `None` from a gateway of an earlier version.
+    #[serde(default)]
+    pub callees: Option<Callees>,
 }
 
 /// What one application's sidecars on one host need for direct calls.
@@ -69,6 +73,13 @@ impl Grant {
 }
 
 impl CompiledApplication {
+    /// Whether a traffic policy covers `caller`. Gateways enforce policies, so that caller's calls cannot go directly.
+    fn has_policy_for(&self, caller: &str) -> bool {
+        self.policies
+            .values()
+            .any(|policy| policy.covers_caller(caller))
+    }
+
     /// The applications whose calls can reach this application without a gateway.
     pub fn direct_callers(&self) -> impl Iterator<Item = &str> {
         self.grants
@@ -89,6 +100,7 @@ impl CompiledTable {
 
         SidecarRoutes {
             callers: callers.map(str::to_owned).collect(),
+            callees: Some(self.callees(id)),
             assignments: self.assignments(id),
             direct: self.direct_table(id),
         }
@@ -107,7 +119,8 @@ impl CompiledTable {
             if callee.id != own.id
                 && callee.direct_callers().any(|caller| caller == id)
                 && self.service(id, name_of(callee.id.as_str())) == Some(index)
-                && !self.is_near_canary(callee)
+                && !self.leads_to_canary(callee)
+                && !callee.has_policy_for(id)
             {
                 self.disclose(callee, &|caller| caller == id, &mut table);
             }
@@ -117,6 +130,7 @@ impl CompiledTable {
             BTreeMap::new()
         } else {
             own.direct_callers()
+                .filter(|caller| !own.has_policy_for(caller))
                 .filter_map(|caller| {
                     Some((
                         caller.to_owned(),
@@ -150,15 +164,13 @@ impl CompiledTable {
         })
     }
 
-    /// Whether the application has a canary, or may call one. A gateway must then identify the customer of each call.
-    fn is_near_canary(&self, application: &CompiledApplication) -> bool {
+    /// Whether a call to the application can lead to a canary, through any number of further calls. A gateway must then
+    /// identify the customer of the call.
+    fn leads_to_canary(&self, application: &CompiledApplication) -> bool {
         self.canaries.iter().any(|index| {
-            let other = &self.applications[*index];
-            other.id == application.id
-                || other
-                    .grants
-                    .iter()
-                    .any(|grant| grant.caller == application.id.as_str())
+            self.applications[*index]
+                .canary_callers
+                .contains(&application.id)
         })
     }
 
@@ -416,6 +428,26 @@ mod tests {
         let mut held = table();
         held.units[0].mode = Mode::Hold;
         assert_eq!(port(&held, "/"), None);
+
+        for (caller, is_direct) in [
+            (None, false),
+            (Some("front"), false),
+            (Some("secret"), true),
+        ] {
+            let mut governed = table();
+            let policies = json!({"limit": {"application": "shop", "caller": caller}});
+            governed
+                .applications
+                .values_mut()
+                .next_back()
+                .unwrap()
+                .policies = serde_json::from_value(policies).unwrap();
+
+            let is_accepted =
+                reduce(&governed, "shop").is_some_and(|own| own.callers.contains_key("front"));
+            assert_eq!(port(&governed, "/").is_some(), is_direct, "{caller:?}");
+            assert_eq!(is_accepted, is_direct, "{caller:?}");
+        }
 
         let mut canary = table();
         canary.applications.values_mut().next_back().unwrap().canary = Some(CanaryRoute::default());

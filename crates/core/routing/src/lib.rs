@@ -3,13 +3,16 @@
 pub mod affinity;
 pub mod authorization;
 pub mod boundary;
+mod call_graph;
 pub mod canary;
 pub mod counts;
 pub mod decision;
 pub mod direct;
+pub mod discovery;
 mod dmz;
 mod incomplete;
 pub mod key;
+pub mod policy;
 pub mod table;
 
 pub use decision::{CompiledTable, Destination, HeaderText, RoutingRejection, Target};

@@ -9,6 +9,7 @@ use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::member_set::{MemberRoutes, PublishedPort};
 use dujiang_api::platform::RouteRule;
+use dujiang_api::traffic_policy::TrafficPolicySpec;
 use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -114,6 +115,9 @@ pub struct ApplicationRoute {
     pub metrics: Option<String>,
     /// The callers that may call the application, and the paths that each may use.
     pub grants: Vec<Grant>,
+    /// The application's traffic policies by name, each with the id of its caller.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub policies: BTreeMap<String, TrafficPolicySpec>,
     /// The primary of the application's durable cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheRoute>,

@@ -100,6 +100,10 @@ error_codes! {
         TokenInvalid = "token.invalid", 401, "The access token is not valid";
         ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
         RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; retry to learn the outcome";
+        PolicyRateLimited = "policy.rate_limited", 429, "A traffic policy's rate limit is exceeded; retry to learn the outcome";
+        PolicyConcurrencyLimited = "policy.concurrency_limited", 429, "A traffic policy's concurrency limit is reached; retry to learn the outcome";
+        PolicyCircuitOpen = "policy.circuit_open", 503, "A traffic policy's circuit breaker is open; retry to learn the outcome";
+        PolicyTimeout = "policy.timeout", 504, "A traffic policy's timeout has expired; the request may have been executed";
         SessionRequired = "session.required", 401, "Sign in first";
         /// A sign-in failed because the user name or the password is wrong. The same code is returned for a disabled
         /// user.

@@ -14,7 +14,7 @@ use dujiang_commands::commands::{
     environment, evidence, flow, get, host, image, keys, login, logout, logs, machine, member,
     move_unit, operation, operator, pipeline, platform, pool, query, reject, relay, release,
     report, rollout, runner, sandbox, secret, service, sidecar, slo, snapshot, standards, status,
-    trace, undelete, unit, user, verify, version, volume, wait,
+    trace, traffic, undelete, unit, user, verify, version, volume, wait,
 };
 use dujiang_commands::context::{Context, Globals};
 use dujiang_commands::output::{self, Paint};
@@ -120,6 +120,7 @@ register! {
         Secret => secret,
         Certificate => certificate,
         Api => api,
+        Traffic => traffic,
     }
     "Delivery" {
         Pipeline => pipeline,

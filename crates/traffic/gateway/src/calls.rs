@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dujiang_api::rate_limit::{Rate, RateLimiter};
 use dujiang_routing::CompiledTable;
@@ -14,9 +14,6 @@ use dujiang_types::AppId;
 
 use crate::stats::Shard;
 
-/// The `caller` label of clients without an identity. The value is not a valid resource name, so it cannot collide with
-/// an application.
-pub(crate) const ANONYMOUS: &str = "_client";
 /// The number of requests that earn one retry in the retry budget, so that retries add at most 20 % to an application's
 /// load.
 const REQUESTS_PER_RETRY: u32 = 5;
@@ -108,7 +105,7 @@ impl EdgeView {
     /// burst of one second's requests, and `None` means no limit. An admitted request also adds to the retry budget.
     pub(crate) fn admit(&self, requests_per_second: Option<u32>, now: Instant) -> bool {
         let is_allowed = requests_per_second.is_none_or(|limit| {
-            let rate = Rate::new(limit, Duration::from_secs(1) / limit.max(1));
+            let rate = Rate::per_second(limit);
             lock(&self.edge.limiter)
                 .try_acquire(rate, now.saturating_duration_since(self.edge.created_at))
         });
@@ -132,6 +129,8 @@ impl EdgeView {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

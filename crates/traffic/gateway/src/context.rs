@@ -24,7 +24,7 @@ use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
 use crate::revocation::check_sender;
-use crate::sanitize::{BAGGAGE, ValidRequest};
+use crate::sanitize::ValidRequest;
 use crate::trace::TraceContext;
 use crate::worker::{UnitView, View, Worker};
 
@@ -49,6 +49,8 @@ pub(crate) struct RequestStats {
     /// How long the request waited in the gateway for its unit to become available, as during a move or a failover.
     pub(crate) held: Duration,
     pub(crate) attempts: u32,
+    /// Whether a traffic policy has rejected the request or timed it out.
+    pub(crate) is_policy_error: bool,
     /// The address of the instance, gateway or external system to which the last attempt was sent; `None` if there was
     /// no attempt.
     pub(crate) upstream: Option<SocketAddr>,
@@ -175,6 +177,12 @@ impl RequestContext<'_> {
             .map_or_else(|| request.is_read(), |route| route.may_resend(request))
     }
 
+    /// Whether a sidecar asks for the Dubbo interfaces of a callee. A lookup is not traffic of either application, so a
+    /// lookup needs no route, and is neither held, limited nor counted.
+    pub(crate) fn is_provider_lookup(&self, request: &ValidRequest<'_>) -> bool {
+        request.is_provider_lookup() && !self.client.is_external()
+    }
+
     /// Decides where the request goes according to the current routing table, after checking the caller's access and
     /// the request's deadline. The decision is remembered, and reused until the table changes. An error is the problem
     /// to report or to retry.
@@ -205,9 +213,12 @@ impl RequestContext<'_> {
 
         check_sender(self.client, &view.compiled, request)?;
         let (owner, grant) = self.authorize(&view.compiled, request)?;
-        let target = view
-            .compiled
-            .target(owner, request.path, |name| request.header(name));
+        let target = match owner {
+            Some(owner) if self.is_provider_lookup(request) => Ok(Target::Application(owner)),
+            _ => view
+                .compiled
+                .target(owner, request.path, |name| request.header(name)),
+        };
         let application = target
             .ok()
             .and_then(|target| view.compiled.application_of(target));
@@ -290,14 +301,14 @@ impl RequestContext<'_> {
         request: &ValidRequest<'_>,
         affinity: Option<AffinityKey>,
     ) -> (Option<Customer>, bool) {
-        if table.canaries.is_empty() {
+        if table.canaries.is_empty() || self.is_provider_lookup(request) {
             return (None, false);
         }
 
-        let baggage = if self.client.is_external() {
+        let inherited = if self.client.is_external() {
             None
         } else {
-            request.text(BAGGAGE)
+            request.baggage().find_map(Customer::from_baggage)
         };
 
         // A client with an affinity cookie must not switch between stable and canary when its address changes.
@@ -305,7 +316,7 @@ impl RequestContext<'_> {
         let (customer, is_selected) = table.select_canary(
             (target, request.path),
             |name| request.header(name),
-            baggage.and_then(Customer::from_baggage),
+            inherited,
             client.as_bytes(),
         );
         let forwarded = if self.client.is_gateway() {
@@ -374,6 +385,14 @@ impl RequestContext<'_> {
         };
 
         match (callee, caller) {
+            // Any grant permits a lookup, which the callee's sidecar answers by itself.
+            (Some(owner), Some(caller))
+                if request.is_provider_lookup()
+                    && table.applications[owner].has_sidecars
+                    && table.applications[owner].permits(caller) =>
+            {
+                Ok((Some(owner), None))
+            }
             (Some(owner), Some(caller)) if table.applications[owner].id.as_str() != caller => {
                 check(owner, Caller::Application(caller))
             }

@@ -21,6 +21,7 @@ use crate::direct::DirectCalls;
 use crate::health::{HealthRegistry, probe};
 use crate::limits::{LONG_POLL_MAX, REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT, TICK};
 use crate::options::HostGateway;
+use crate::policies::Policies;
 use crate::stats::{Counts, UnitCounts};
 use crate::{cache, cutover};
 
@@ -53,6 +54,7 @@ pub(crate) struct ControlLink {
     pub(crate) counts: Arc<Counts>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) canaries: Arc<CanaryCounts>,
+    pub(crate) policies: Arc<Policies>,
     pub(crate) direct: Arc<DirectCalls>,
     pub(crate) certificates: Arc<ApplicationCertificates>,
 }
@@ -248,6 +250,7 @@ impl ControlLink {
             .set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
         self.health.set_stable(&stable);
         self.canaries.update(&compiled, self.counts.threads.len());
+        self.policies.update(&compiled);
         self.certificates.assign(&compiled);
         self.direct.drain(&compiled, &self.probe);
         for (address, health) in new {

@@ -23,6 +23,7 @@ use crate::health::HealthRegistry;
 use crate::limits::CONNECT_MAX;
 use crate::metrics::Metrics;
 use crate::options::{AccessLog, Options};
+use crate::policies::Policies;
 use crate::published::{PublishedCounts, PublishedPorts};
 use crate::response_journal::{self, JournalQueue};
 use crate::stats::Counts;
@@ -94,6 +95,7 @@ impl Gateway {
         let counts = Arc::new(Counts::new(threads));
         let health = Arc::new(HealthRegistry::default());
         let canaries = Arc::<CanaryCounts>::default();
+        let policies = Arc::<Policies>::default();
         let (table, table_rx) = watch::channel(None);
         let (dns_table, dns_table_rx) = watch::channel(None);
 
@@ -129,6 +131,7 @@ impl Gateway {
             counts: gateway.counts.clone(),
             health: health.clone(),
             canaries: canaries.clone(),
+            policies: policies.clone(),
             host: options.host.clone(),
             cache: options.cache.clone(),
             host_dir: options.host_dir.clone(),
@@ -138,6 +141,7 @@ impl Gateway {
 
         let metrics = Arc::new(Metrics {
             counts: gateway.counts.clone(),
+            policies: policies.clone(),
             edges: edges.clone(),
             canaries: canaries.clone(),
             health: health.clone(),
@@ -180,6 +184,7 @@ impl Gateway {
                 edges: edges.clone(),
                 canaries: canaries.clone(),
                 health: health.clone(),
+                policies: policies.clone(),
                 log: log.clone(),
                 journal: journal.clone(),
             };

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use dujiang_routing::CompiledTable;
 use dujiang_routing::counts::LATENCY_BOUNDS;
+use dujiang_routing::policy::{Outcome, PolicyState};
+use dujiang_service::lock;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -17,6 +19,7 @@ use crate::calls::Edges;
 use crate::canary::{CanaryCounts, TRACKS};
 use crate::counter::Counter;
 use crate::health::HealthRegistry;
+use crate::policies::Policies;
 use crate::published::PublishedCounts;
 use crate::stats::{Counts, Histogram, Shard, ThreadCounts};
 
@@ -24,6 +27,7 @@ pub(crate) struct Metrics {
     pub(crate) counts: Arc<Counts>,
     pub(crate) edges: Arc<Edges>,
     pub(crate) canaries: Arc<CanaryCounts>,
+    pub(crate) policies: Arc<Policies>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
     pub(crate) published: Arc<PublishedCounts>,
@@ -144,6 +148,7 @@ impl Collector for Metrics {
         self.holding(&mut encoder, &units)?;
         self.threads(&mut encoder)?;
         self.published_ports(&mut encoder)?;
+        self.traffic_policies(&mut encoder)?;
 
         self.instances(&mut encoder)
     }
@@ -381,6 +386,54 @@ impl Metrics {
         for (application, counts) in &all {
             let labels = [("service", application.as_str())];
             ConstGauge::new(counts.open.get()).encode(family.encode_family(&labels)?)?;
+        }
+
+        Ok(())
+    }
+
+    fn traffic_policies(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        type Gauge = fn(&PolicyState) -> Option<u64>;
+        let all = self.policies.all();
+
+        let help = "Requests under a traffic policy, by outcome.";
+        let mut family =
+            encoder.encode_descriptor("policy_requests", help, None, MetricType::Counter)?;
+        for (application, shared) in &all {
+            for policy in lock(&shared.enforcer).policies() {
+                for (outcome, label) in Outcome::LABELS {
+                    let labels = [
+                        ("service", application.as_str()),
+                        ("policy", &policy.name),
+                        ("outcome", label),
+                    ];
+                    ConstCounter::new(policy.count(outcome))
+                        .encode(family.encode_family(&labels)?)?;
+                }
+            }
+        }
+
+        let gauges: [(&str, &str, Gauge); 2] = [
+            (
+                "policy_in_flight_requests",
+                "Requests in flight under a traffic policy.",
+                |policy| Some(policy.in_flight.into()),
+            ),
+            (
+                "policy_circuit_open",
+                "1 if a traffic policy's circuit breaker is open.",
+                |policy| policy.is_open().map(u64::from),
+            ),
+        ];
+        for (name, help, gauge) in gauges {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (application, shared) in &all {
+                for policy in lock(&shared.enforcer).policies() {
+                    if let Some(value) = gauge(policy) {
+                        let labels = [("service", application.as_str()), ("policy", &policy.name)];
+                        ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
+                    }
+                }
+            }
         }
 
         Ok(())

@@ -27,6 +27,7 @@ use crate::forward::AttemptResult;
 use crate::holder::Holder;
 use crate::limits::SLOW;
 use crate::payload::{Payload, PayloadError};
+use crate::policies::GRPC_STATUS;
 use crate::response_body::{ResponseBody, Undecided, problem_response};
 use crate::response_journal::JournalEntry;
 use crate::revocation::revoked;
@@ -64,7 +65,11 @@ pub(crate) async fn serve(
         stats: RequestStats::default(),
     };
 
-    let mut response = match ValidRequest::new(&parts) {
+    let request = ValidRequest::new(&parts);
+    let is_lookup = request
+        .as_ref()
+        .is_ok_and(|request| context.is_provider_lookup(request));
+    let mut response = match request {
         Ok(sanitized) => context.handle(&sanitized, body).await,
         Err(rejection) => context.reject_unread(&problem::from_rejection(rejection), &body),
     };
@@ -85,7 +90,15 @@ pub(crate) async fn serve(
     }
 
     mark_unknown_outcome(&parts, &mut response);
-    context.record(&parts, response.status());
+    if !is_lookup {
+        context.record(&parts, response.status());
+    }
+
+    // Metrics and logs have recorded a policy's error under its HTTP status, but gRPC requires 200.
+    if context.stats.is_policy_error && response.headers().contains_key(GRPC_STATUS) {
+        *response.status_mut() = StatusCode::OK;
+    }
+
     Ok(response)
 }
 
@@ -195,7 +208,13 @@ impl RequestContext<'_> {
 
         if request.is_grpc() {
             self.client.holder.set(holder);
-            return Box::pin(self.forward_grpc(request, route, body)).await;
+            let forward = async |context: &mut Self| {
+                Box::pin(context.forward_grpc(request, route, body)).await
+            };
+            return match self.governed(request, route) {
+                Some(governed) => Box::pin(self.enforce(governed, forward)).await,
+                None => forward(self).await,
+            };
         }
 
         match self.read_payload(route, holder, body).await {
@@ -205,8 +224,19 @@ impl RequestContext<'_> {
                     self.client.holder.set(holder);
                 }
 
-                self.forward(&mut self.outgoing(request, route, payload))
-                    .await
+                // Policies apply once the body has arrived, so that a slow client cannot use up a limit or a timeout.
+                let mut outgoing = self.outgoing(request, route, payload);
+                let Some(governed) = self.governed(request, route) else {
+                    return self.forward(&mut outgoing).await;
+                };
+
+                let forward = async |context: &mut Self| context.forward(&mut outgoing).await;
+                let response = Box::pin(self.enforce(governed, forward)).await;
+                if self.stats.is_policy_error && matches!(outgoing.payload, Payload::Stream(_)) {
+                    self.client.linger(); // the client is still sending the request body
+                }
+
+                response
             }
             Err(error) => self.bad_payload(error),
         }
@@ -519,13 +549,13 @@ impl RequestContext<'_> {
     }
 
     /// Whether a finished request is routine, so that its access log entry may be dropped by the rate limit. A routine
-    /// request got a 2xx or 429 response quickly, without a retry or a hold, and is not sampled for tracing.
+    /// request succeeded or was shed quickly, without a retry or a hold, and is not sampled for tracing.
     fn is_routine(&self, status: StatusCode, duration: Duration) -> bool {
         let is_fast = self.stats.attempts <= 1 && self.stats.held.is_zero() && duration < SLOW;
         // Shed requests are routine, or logging them would add to the overload.
-        (status.is_success() || status == StatusCode::TOO_MANY_REQUESTS)
-            && is_fast
-            && self.trace.span().is_none()
+        let is_shed = status == StatusCode::TOO_MANY_REQUESTS
+            || self.stats.is_policy_error && self.stats.attempts == 0;
+        (status.is_success() || is_shed) && is_fast && self.trace.span().is_none()
     }
 
     /// Queues the response to a write with an `Idempotency-Key` for the response journal, which shows after a data loss

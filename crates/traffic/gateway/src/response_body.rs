@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use dujiang_routing::policy::Outcome;
 use dujiang_types::Problem;
 use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 use http::header::{self, HeaderValue};
@@ -14,6 +15,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use crate::chunked::{ChunkedDecoder, DecodeStep};
 use crate::downstream::ClientState;
+use crate::policies::{GRPC_STATUS, Permit};
 use crate::problem::document;
 use crate::response_head::Framing;
 use crate::stats::InFlight;
@@ -25,8 +27,8 @@ pub(crate) struct ResponseBody(Inner);
 enum Inner {
     Buffered(Bytes),
     Stream(Box<StreamedResponse>),
-    /// The body of an HTTP/2 response, which can have trailers.
-    Http2(Incoming),
+    /// The body of an HTTP/2 response, which can have trailers, with the permit of a gRPC call under traffic policies.
+    Http2(Incoming, Option<Box<Permit>>),
 }
 
 /// The body of a response that the gateway relays to its client while it is still reading the body from the upstream
@@ -53,13 +55,20 @@ impl ResponseBody {
     }
 
     pub(crate) fn from_http2(body: Incoming) -> Self {
-        Self(Inner::Http2(body))
+        Self(Inner::Http2(body, None))
+    }
+
+    /// Keeps `permit` until this gRPC response ends, and then finishes the permit with the call's status.
+    pub(crate) fn finish_at_trailers(&mut self, permit: Permit) {
+        if let Inner::Http2(_, kept) = &mut self.0 {
+            *kept = Some(Box::new(permit));
+        }
     }
 
     pub(crate) fn as_buffered(&self) -> Option<&Bytes> {
         match &self.0 {
             Inner::Buffered(bytes) => Some(bytes),
-            Inner::Stream(_) | Inner::Http2(_) => None,
+            Inner::Stream(_) | Inner::Http2(..) => None,
         }
     }
 
@@ -170,8 +179,15 @@ impl Body for ResponseBody {
         let frame = match &mut self.0 {
             Inner::Buffered(bytes) if bytes.is_empty() => None,
             Inner::Buffered(bytes) => Some(Ok(Frame::data(std::mem::take(bytes)))),
-            Inner::Http2(body) => {
-                ready!(Pin::new(body).poll_frame(cx)).map(|frame| frame.map_err(io::Error::other))
+            Inner::Http2(body, permit) => {
+                let frame = ready!(Pin::new(body).poll_frame(cx));
+                if let Some(permit) = permit
+                    && let Some(outcome) = grpc_outcome(frame.as_ref())
+                {
+                    permit.finish(outcome);
+                }
+
+                frame.map(|frame| frame.map_err(io::Error::other))
             }
             Inner::Stream(stream) => {
                 let data = ready!(stream.poll_data(cx));
@@ -195,7 +211,7 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.0 {
             Inner::Buffered(bytes) => bytes.is_empty(),
-            Inner::Http2(body) => body.is_end_stream(),
+            Inner::Http2(body, _) => body.is_end_stream(),
             Inner::Stream(stream) => matches!(stream.remaining, Remaining::Nothing),
         }
     }
@@ -203,7 +219,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
             Inner::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Inner::Http2(body) => body.size_hint(),
+            Inner::Http2(body, _) => body.size_hint(),
             Inner::Stream(stream) => match stream.remaining {
                 Remaining::Bytes(remaining) => SizeHint::with_exact(remaining),
                 Remaining::Nothing => SizeHint::with_exact(0),
@@ -211,6 +227,19 @@ impl Body for ResponseBody {
             },
         }
     }
+}
+
+/// The result of a gRPC call, given the next frame of its response; `None` if the response continues. A response that
+/// ends without a status has failed.
+fn grpc_outcome(frame: Option<&hyper::Result<Frame<Bytes>>>) -> Option<Outcome> {
+    let Some(Ok(frame)) = frame else {
+        return Some(Outcome::Failed);
+    };
+
+    let status = frame.trailers_ref()?.get(GRPC_STATUS);
+    Some(status.map_or(Outcome::Failed, |status| {
+        Outcome::of_grpc(status.as_bytes())
+    }))
 }
 
 /// A marker on an error response, stored as an HTTP extension, which says that the error does not rule out that an

@@ -4,8 +4,9 @@
 //! remaining ambiguities and re-serializes the request, so the client's framing never reaches an instance.
 
 use dujiang_routing::boundary::{self, is_forwarding_header, is_proxy_header};
-use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
+use dujiang_routing::canary::{Customer, forwarded_baggage};
 use dujiang_routing::direct::HEADER_DIRECT;
+use dujiang_routing::discovery::{HEADER_PROTOCOL, LOOKUP_PATH, PROTOCOL_LOOKUP};
 use dujiang_routing::{HeaderText, RoutingRejection};
 use dujiang_types::Code;
 use dujiang_types::headers::{
@@ -19,7 +20,7 @@ use crate::trace::{TRACEPARENT, TraceContext};
 
 /// The name of the W3C Baggage header, in which the gateway passes the customer's identity for canary selection along a
 /// chain of calls.
-pub(crate) const BAGGAGE: &str = "baggage";
+const BAGGAGE: &str = "baggage";
 pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
 pub(crate) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
@@ -125,6 +126,21 @@ impl<'r> ValidRequest<'r> {
         std::str::from_utf8(value).ok()
     }
 
+    /// Whether the request has the form in which a sidecar asks for the Dubbo interfaces of a callee.
+    pub(crate) fn is_provider_lookup(&self) -> bool {
+        self.path == LOOKUP_PATH
+            && self.parts.method == Method::GET
+            && self.text(HEADER_PROTOCOL) == Some(PROTOCOL_LOOKUP)
+            && self.upgrade(true).is_none()
+    }
+
+    /// The values of the request's `baggage` headers. There can be several, as when a program copies the header and its
+    /// tracing agent adds another.
+    pub(crate) fn baggage(&self) -> impl Iterator<Item = &str> {
+        let values = self.parts.headers.get_all(BAGGAGE).into_iter();
+        values.filter_map(|value| str::from_utf8(value.as_bytes()).ok())
+    }
+
     pub(crate) fn is_grpc(&self) -> bool {
         self.parts.version == Version::HTTP_2
             && self.text("content-type").is_some_and(|media_type| {
@@ -172,9 +188,19 @@ impl<'r> ValidRequest<'r> {
         out.extend_from_slice(self.path.as_bytes());
         out.extend_from_slice(b" HTTP/1.1\r\n");
 
+        // A client's baggage is cleaned even without a canary, because one may start while the request is being served.
+        let rewrites_baggage = customer.is_some()
+            || matches!(
+                origin,
+                Origin::Client {
+                    is_external: true,
+                    ..
+                }
+            ) && self.header(BAGGAGE) != HeaderText::Absent;
+
         let mut host = false;
         for (name, value) in headers {
-            if self.drops(name, origin, trace) || customer.is_some() && name == BAGGAGE {
+            if self.drops(name, origin, trace) || rewrites_baggage && name == BAGGAGE {
                 continue;
             }
             host |= *name == header::HOST;
@@ -192,18 +218,11 @@ impl<'r> ValidRequest<'r> {
         }
 
         line(out, TRACEPARENT.as_bytes(), trace.header());
-        if let Some(customer) = customer {
-            let members = headers
-                .get_all(BAGGAGE)
-                .iter()
-                .flat_map(|value| value.to_str().unwrap_or_default().split(','));
-            let others = members
-                .map(str::trim)
-                .filter(|member| !member.is_empty() && !member.starts_with(BAGGAGE_KEY));
-            let baggage = others.fold(customer.to_string(), |baggage, member| {
-                baggage + "," + member
-            });
-            line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
+        if rewrites_baggage {
+            let baggage = forwarded_baggage(customer, self.baggage());
+            if !baggage.is_empty() {
+                line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
+            }
         }
 
         if let Origin::Client {

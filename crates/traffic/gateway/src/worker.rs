@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use dujiang_api::rate_limit::RateLimiter;
+use dujiang_api::traffic_policy::ANONYMOUS;
 use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
 use dujiang_routing::affinity::AffinityKey;
@@ -20,7 +21,7 @@ use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLogQueue;
-use crate::calls::{ANONYMOUS, EdgeView, Edges};
+use crate::calls::{EdgeView, Edges};
 use crate::canary::CanaryCounts;
 use crate::cutover;
 use crate::downstream::{ClientState, Clock};
@@ -29,6 +30,7 @@ use crate::holder::Holder;
 use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK};
 use crate::options::Limits;
 use crate::payload::BufferBudget;
+use crate::policies::{ApplicationPolicies, Policies};
 use crate::response_journal::JournalQueue;
 use crate::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
 use crate::upstream::Upstream;
@@ -47,6 +49,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) counts: Arc<Counts>,
     pub(crate) edges: Arc<Edges>,
     pub(crate) canaries: Arc<CanaryCounts>,
+    pub(crate) policies: Arc<Policies>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) log: Option<AccessLogQueue>,
     pub(crate) journal: Option<JournalQueue>,
@@ -100,6 +103,7 @@ pub(crate) struct Worker {
     all_counts: Arc<Counts>,
     edges: Arc<Edges>,
     canaries: Arc<CanaryCounts>,
+    policies: Arc<Policies>,
     health: Arc<HealthRegistry>,
     targets: RefCell<HashMap<(SocketAddr, UpstreamKind), Rc<Upstream>>>,
     clients: RefCell<HashMap<u64, Rc<ClientState>>>,
@@ -146,6 +150,8 @@ pub(crate) struct ApplicationView {
     /// This thread's response counters for the stable and the canary instances, in this order; `None` unless a rollout
     /// has a canary.
     pub(crate) tracks: Option<[Arc<Shard>; 2]>,
+    /// The state of the application's traffic policies; `None` if there are no policies.
+    pub(crate) policies: Option<Arc<ApplicationPolicies>>,
     next: Cell<usize>,
     /// The gateways of other hosts that run instances of the application, nearest first. A request that any instance
     /// may serve goes there if no local instance takes it.
@@ -222,6 +228,7 @@ impl Worker {
             all_counts: config.counts,
             edges: config.edges,
             canaries: config.canaries,
+            policies: config.policies,
             health: config.health,
             targets: RefCell::default(),
             clients: RefCell::default(),
@@ -352,6 +359,7 @@ impl Worker {
                     },
                 ),
                 tracks: self.canaries.shards(&application.id, self.number),
+                policies: self.policies.of(&application.id),
                 next: Cell::new(self.number),
                 fallbacks: application
                     .fallbacks

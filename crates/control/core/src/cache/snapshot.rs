@@ -15,6 +15,7 @@ use dujiang_api::platform::{
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::tls_certificate::TlsCertificateSpec;
+use dujiang_api::traffic_policy::TrafficPolicySpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::upgrade::{HostStage, UpgradeProgress};
 use dujiang_api::{Document, Kind, Object, Registry};
@@ -113,6 +114,8 @@ pub struct ResourceCache {
     pub apis: SharedMap<String, Object<ApiSpec>>,
     /// The subscriptions, which each permit one consumer to call one API, by id.
     pub subscriptions: SharedMap<String, Object<SubscriptionSpec>>,
+    /// The traffic policies of all applications, by id.
+    pub traffic_policies: SharedMap<String, Object<TrafficPolicySpec>>,
     /// The routes of the external systems to which gateways forward requests, by the system's id. Deleted systems are
     /// omitted.
     pub backends: SharedMap<String, BackendRoute>,
@@ -444,6 +447,9 @@ impl ResourceCache {
             }
             Some((SubscriptionSpec::PLURAL, name)) => {
                 replace(&mut self.subscriptions, name.to_owned(), entry)?;
+            }
+            Some((TrafficPolicySpec::PLURAL, name)) => {
+                replace(&mut self.traffic_policies, name.to_owned(), entry)?;
             }
             Some((EXTERNAL_SYSTEMS, name)) => {
                 self.backends.remove(name);

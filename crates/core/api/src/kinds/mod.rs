@@ -33,6 +33,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
+    registry.register::<crate::traffic_policy::TrafficPolicySpec>();
     registry.register::<crate::tls_certificate::TlsCertificateSpec>();
     registry.register::<crate::cache::DurableCacheSpec>();
     registry.register::<crate::rollout::RolloutSpec>();

@@ -54,6 +54,7 @@ pub mod snapshot;
 pub mod standards;
 pub mod status;
 pub mod trace;
+pub mod traffic;
 pub mod undelete;
 pub mod unit;
 pub mod user;

@@ -12,6 +12,7 @@ mod http;
 mod mtls;
 mod nginx;
 mod overload;
+mod policies;
 mod published_ports;
 mod retry;
 mod routing;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use dujiang_routing::Mode;
-use dujiang_routing::table::BackendRoute;
+use dujiang_routing::table::{BackendRoute, CanaryRoute};
 use dujiang_types::{Code, Epoch, Revision};
 
 use crate::support::{
-    Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, table, unit,
-    wait_until,
+    Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, shop,
+    sidecar_table, table, unit, wait_until,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -518,4 +518,30 @@ async fn forwards_to_external_system_and_never_resends_writes() {
     assert!(listener.accept().is_err(), "the write was sent again");
     drop(listener);
     assert_eq!(client.request(&get("/legacy/1", "c")).await.status, 503);
+}
+
+#[tokio::test]
+async fn cohort_in_baggage_is_trusted_only_inside_the_platform() {
+    let stable = Instance::ok().await;
+    let canary = Instance::start(|_, _| Action::Ok("canary")).await;
+    let mut routes = sidecar_table(1, &[stable.address]);
+    let fixture = Fixture::start(routes.clone()).await;
+    let request =
+        "GET / HTTP/1.1\r\nhost: shop\r\nbaggage: a=b\r\nbaggage: dujiang.customer=0.shop\r\n\r\n";
+
+    let mut client = RawClient::connect(fixture.clients()).await;
+    client.request(request).await;
+    assert_eq!(stable.last().header("baggage"), Some("a=b"));
+
+    routes.version.0 += 1;
+    let route = shop(&mut routes).canary.insert(CanaryRoute::default());
+    route.instances.insert(host("a"), vec![canary.address]);
+    fixture.publish(routes).await;
+    assert_eq!(client.request(request).await.text(), "ok");
+
+    fixture
+        .metric_reaches("dujiang_gateway_instance_ready", 2.0)
+        .await;
+    let mut inside = RawClient::connect_mesh(fixture.gateway().addresses().mesh).await;
+    assert_eq!(inside.request(request).await.text(), "canary");
 }

@@ -95,6 +95,7 @@ async fn start_sidecar(
 
 /// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`. `/upload` meets it
 /// before and after it reads the body, and never responds. `/links/COUNT/BYTES` adds `Link` fields of that size.
+/// `/trailers/STATUS` ends with that gRPC status.
 async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
     let service = service_fn(move |request: Request<Incoming>| {
         let gate = gate.clone();
@@ -115,7 +116,14 @@ async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
                 return std::future::pending().await;
             }
 
-            let mut response = Response::new(body);
+            if let Some(status) = head.uri.path().strip_prefix("/trailers/") {
+                let mut trailers = HeaderMap::new();
+                trailers.insert("grpc-status", status.parse().unwrap());
+                let body = Body::from("reply").with_trailers(async { Some(Ok(trailers)) });
+                return Ok(Response::new(Body::new(body)));
+            }
+
+            let mut response = Response::new(Body::new(body));
             *response.headers_mut() = head.headers;
             let links = head.uri.path().strip_prefix("/links/");
             if let Some((count, bytes)) = links.and_then(|sizes| sizes.split_once('/')) {
@@ -264,6 +272,22 @@ impl Services {
         }
     }
 
+    /// Asks `shop` for its Dubbo interfaces, as the sidecar of `application` does.
+    async fn look_up(&self, application: &str) -> reqwest::Response {
+        let identity = authority().identity(&format!("dc/a/application/{application}"));
+        let client = http_client(&identity, AllowedPeers::any())
+            .unwrap()
+            .build()
+            .unwrap();
+        let mesh = self.fixture.gateway().addresses().mesh;
+
+        let request = client
+            .get(format!("https://{mesh}/.dujiang/providers"))
+            .header("dujiang-service", "shop")
+            .header("dujiang-protocol", "lookup");
+        request.send().await.unwrap()
+    }
+
     async fn wait_for_in_flight(&self, count: u64) {
         wait_until("the gateway reports the calls in flight", || {
             self.fixture.control.reports().last().is_some_and(|report| {
@@ -290,6 +314,10 @@ impl Services {
         assert!(is_direct(drained.headers()));
         self.wait_for_in_flight(0).await;
         assert_eq!(self.forge("front", self.instance).await.status(), 503);
+
+        // A consumer must be able to start while its provider's unit is held.
+        assert_eq!(self.look_up("front").await.text().await.unwrap(), "[]");
+        assert_eq!(self.look_up("intruder").await.status(), 403);
 
         let (held, ()) = tokio::join!(self.post("/"), async {
             let is_held = || {
@@ -391,6 +419,56 @@ async fn direct_calls_keep_the_rules_of_the_gateway() {
         }
         while services.post("/").await.status() != 403 {}
         while services.forge("front", services.instance).await.status() != 503 {}
+    });
+
+    let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
+    LocalSet::new().run_until(bounded).await.unwrap();
+}
+
+#[tokio::test]
+async fn policy_takes_over_direct_calls_and_reads_grpc_trailers() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = Box::pin(async {
+        let services = Services::start(dir.path()).await;
+        while !is_direct(services.post("/").await.headers()) {}
+
+        let mut governed = table(2, services.instance);
+        let breaker = json!({"minimum_requests": 2, "open_s": 3_600});
+        let policies = json!({
+            "breaker": {"application": "shop", "caller": "front", "prefix": "/trailers", "circuit_breaker": breaker},
+            "streams": {"application": "shop", "prefix": "/shop.Orders", "concurrent_requests": 1},
+            "timeout": {"application": "shop", "prefix": "/slow", "timeout_ms": 20},
+        });
+        shop(&mut governed).policies = serde_json::from_value(policies).unwrap();
+        services.fixture.publish(governed).await;
+        while services.forge("front", services.instance).await.status() != 503 {}
+
+        // NOT_FOUND (5) is no failure, and INTERNAL (13) is one. The breaker opens at the last call.
+        for status in ["5", "5", "13", "13"] {
+            let response = services
+                .open_stream(&format!("/trailers/{status}"), "x-other")
+                .await;
+            let body = response.unwrap().into_body().collect().await.unwrap();
+            assert_eq!(body.trailers().unwrap()["grpc-status"], status);
+        }
+
+        let _open_stream = services.grpc("x-other").await;
+        for (path, status, code) in [
+            ("/trailers/0", "14", "policy.circuit_open"),
+            ("/shop.Orders/Add", "8", "policy.concurrency_limited"),
+            ("/slow", "4", "policy.timeout"),
+        ] {
+            let response = services.open_stream(path, "x-other").await.unwrap();
+            assert_eq!(response.status(), 200);
+            assert_eq!(response.headers()["grpc-status"], status);
+            assert!(
+                response.headers()["grpc-message"]
+                    .to_str()
+                    .unwrap()
+                    .starts_with(code)
+            );
+            assert!(hyper::body::Body::is_end_stream(response.body()));
+        }
     });
 
     let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
