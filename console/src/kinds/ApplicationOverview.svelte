@@ -8,6 +8,8 @@
   import ConsumerTable from '../components/services/ConsumerTable.svelte';
   import ProcessTable from '../components/services/ProcessTable.svelte';
   import RolloutStatus from '../components/services/RolloutStatus.svelte';
+  import JvmPanels from '../components/telemetry/JvmPanels.svelte';
+  import TrafficPolicyTable from '../components/services/TrafficPolicyTable.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import SloTable from '../components/telemetry/SloTable.svelte';
@@ -25,7 +27,9 @@
 <InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
 {#if application}<ProcessTable {application} /><UsedServices {application} />{/if}
 <MetricPanels panels={hasMembers ? panelsOf.service(name) : panelsOf.application(name)} />
+<JvmPanels labels={{ process: name }} />
 <RecentLogs query="process={name}" />
 {#if !hasMembers}<ConsumerTable application={name} />{/if}
+{#if application && !hasMembers}<TrafficPolicyTable application={name} scope={application.metadata.scope ?? ''} />{/if}
 {#if units.length > 0 && session.can('metrics.read')}<SloTable application={name} />{/if}
 <RelatedOperations plural="units" names={units} application={name} />

@@ -16,6 +16,7 @@ import ApiOverview from './ApiOverview.svelte';
 import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationConfiguration from './ApplicationConfiguration.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
+import ConfigOverview from './ConfigOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
 import DiskBackupActions from './DiskBackupActions.svelte';
@@ -34,6 +35,7 @@ import ServiceClassOverview from './ServiceClassOverview.svelte';
 import ServiceOverview from './ServiceOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
 import TenantOverview from './TenantOverview.svelte';
+import TrafficPolicyOverview from './TrafficPolicyOverview.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
 import WaveActions from './WaveActions.svelte';
@@ -135,6 +137,7 @@ type DocumentComponent = Component<{ resource: Resource }>;
 /** Extensions that need only the resource's document. An overview with its own summary replaces the row of columns. */
 export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent; hasSummary?: true }> = {
   apis: { Actions: ApiActions, Overview: ApiOverview },
+  configs: { Overview: ConfigOverview },
   environments: { Actions: EnvironmentActions, Overview: EnvironmentOverview, hasSummary: true },
   hosts: { Actions: HostActions, Overview: HostOverview },
   diskbackups: { Actions: DiskBackupActions },
@@ -147,6 +150,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   snapshots: { Actions: SnapshotActions },
   tenants: { Overview: TenantOverview },
   invoices: { Overview: InvoiceOverview },
+  trafficpolicies: { Overview: TrafficPolicyOverview },
   waves: { Actions: WaveActions, Overview: WaveOverview },
 };
 

@@ -65,6 +65,7 @@ const FIXED_FIELDS: Record<string, string[]> = {
   pools: ['zone', 'data_center', 'address_range'],
   services: ['class', 'data_centers'],
   subscriptions: ['api'],
+  trafficpolicies: ['application'],
   units: ['application', 'port'],
 };
 

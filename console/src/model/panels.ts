@@ -1,9 +1,10 @@
 /** PromQL queries of each page's metric panels. */
 
-type RequestPanelName = 'requests' | 'errors' | 'medianLatency' | 'latency';
+type RequestPanelName = 'requests' | 'rejections' | 'inFlight' | 'errors' | 'medianLatency' | 'latency';
+type JvmPanelName = 'jvmHeap' | 'jvmHeapRatio' | 'jvmNonHeap' | 'jvmGc' | 'jvmThreads' | 'jvmCpu';
 
 export interface Panel {
-  name: RequestPanelName | 'cpu' | 'cpuUtilization' | 'memory' | 'network' | 'memoryFree' | 'diskFree' | 'lag' | 'diskWrites';
+  name: RequestPanelName | JvmPanelName | 'cpu' | 'cpuUtilization' | 'memory' | 'network' | 'memoryFree' | 'diskFree' | 'lag' | 'diskWrites';
   query: string;
   unit: 'number' | 'seconds' | 'bytes' | 'ratio';
 }
@@ -65,6 +66,15 @@ export const panelsOf = {
       ...processes(selector),
     ];
   },
+  trafficPolicy: (service: string, policy: string): Panel[] => {
+    const selector = labelSelector({ service, policy });
+    const rejected = `${selector.slice(0, -1)},outcome=~"rate_limited|concurrency_limited|circuit_open"}`;
+    return [
+      requests('dujiang_gateway_policy_requests_total', selector, 'host'),
+      { ...requests('dujiang_gateway_policy_requests_total', rejected, 'host'), name: 'rejections' },
+      { name: 'inFlight', query: `sum by (host) (dujiang_gateway_policy_in_flight_requests${selector})`, unit: 'number' },
+    ];
+  },
   application: (service: string): Panel[] => [
     requests('dujiang_gateway_calls_total', labelSelector({ service }), 'dc'),
     errors(service),
@@ -72,6 +82,22 @@ export const panelsOf = {
     latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service })),
     ...processes(labelSelector({ process: service }), 'dc'),
   ],
+  /** Each line is the highest value among a data center's instances, because a sum would hide one exhausted heap. */
+  jvm: (labels: Record<string, string>): Panel[] => {
+    const perInstance = (series: string) => `sum by (dc, instance) (${series})`;
+    const memory = (metric: string, type: string) => perInstance(`${metric}${labelSelector({ ...labels, jvm_memory_type: type })}`);
+    const rate = (metric: string) => perInstance(`rate(${metric}${labelSelector(labels)}[1m])`);
+    const panel = (name: JvmPanelName, query: string, unit: Panel['unit']): Panel => ({ name, query: `max by (dc) (${query})`, unit });
+    const heap = memory('jvm_memory_used_bytes', 'heap');
+    return [
+      panel('jvmHeap', heap, 'bytes'),
+      panel('jvmHeapRatio', `${heap} / ${memory('jvm_memory_limit_bytes', 'heap')}`, 'ratio'),
+      panel('jvmNonHeap', memory('jvm_memory_used_bytes', 'non_heap'), 'bytes'),
+      panel('jvmGc', rate('jvm_gc_duration_seconds_sum'), 'ratio'),
+      panel('jvmThreads', perInstance(`jvm_thread_count${labelSelector(labels)}`), 'number'),
+      panel('jvmCpu', rate('jvm_cpu_time_seconds_total'), 'number'),
+    ];
+  },
   service: (process: string): Panel[] => [
     ...processes(labelSelector({ process }), 'dc').filter(({ name }) => name !== 'network'),
     { name: 'diskFree', query: `min by (dc) (dujiang_sidecar_member_volume_available_bytes${labelSelector({ process })})`, unit: 'bytes' },
