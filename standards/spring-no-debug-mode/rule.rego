@@ -1,6 +1,12 @@
 package standard
 
-development := {"dev", "local", "test"}
+is_exempt if {
+	input.profile in {"dev", "local", "test"}
+	not input.is_active
+}
+
+# In the name of a variable, an underscore can stand for a dot or a hyphen, so names are compared without dots.
+compact(name) := replace(name, ".", "")
 
 # The values of each property that enable a debugging feature.
 enabling := {
@@ -13,7 +19,7 @@ enabling := {
 harmless_actuators := {"", "flyway", "health", "info", "liquibase", "metrics", "prometheus", "sbom"}
 
 violations contains {"message": sprintf("%s exposes the actuator %s", [property.path, actuator]), "path": property.path, "line": property.line} if {
-	not development[input.profile]
+	not is_exempt
 	some property in input.properties
 	startswith(property.name, "management.endpoints.web.exposure.include")
 	some item in split(lower(property.value), ",")
@@ -23,23 +29,24 @@ violations contains {"message": sprintf("%s exposes the actuator %s", [property.
 
 # Druid's console shows SQL statements, sessions and connection URLs. Its prefix depends on the starter.
 violations contains {"message": sprintf("%s enables a debugging feature", [property.path]), "path": property.path, "line": property.line} if {
-	not development[input.profile]
+	not is_exempt
 	some property in input.properties
-	endswith(property.name, "statviewservlet.enabled")
+	endswith(compact(property.name), "statviewservletenabled")
 	lower(property.value) in {"1", "on", "true", "yes"}
 }
 
 violations contains {"message": sprintf("%s enables a debugging feature", [property.path]), "path": property.path, "line": property.line} if {
-	not development[input.profile]
+	not is_exempt
 	some property in input.properties
 	parts := split(property.name, "[")
-	pattern := enabling[parts[0]]
+	some name, pattern in enabling
+	compact(name) == compact(parts[0])
 	regex.match(pattern, lower(property.value))
 }
 
 # Spring takes every other value for true, even an empty one.
 violations contains {"message": sprintf("%s is not false", [property.path]), "path": property.path, "line": property.line} if {
-	not development[input.profile]
+	not is_exempt
 	some property in input.properties
 	property.name in {"debug", "trace"}
 	property.value != "false"

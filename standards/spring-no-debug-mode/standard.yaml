@@ -1,4 +1,4 @@
-version: 2
+version: 3
 level: must
 category: security
 scope: SpringConfig
@@ -10,5 +10,5 @@ rationale:
   en: They expose stack traces, heap dumps with customer data, and a database console.
   zh: 这些功能会暴露堆栈、含客户数据的堆转储以及数据库控制台。
 remedy:
-  en: Remove the property, or move it to the profile dev, local or test.
-  zh: 删除该配置项，或将其移至 dev、local 或 test 配置。
+  en: Remove the property, or move it to the profile dev, local or test, and do not activate or store that profile in production.
+  zh: 删除该配置项，或将其移至 dev、local 或 test 配置，且不要在生产环境中激活或保存该配置。

@@ -5,19 +5,27 @@
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
   import EditButton from '../components/resources/EditButton.svelte';
+  import ConfigDocuments from '../components/services/ConfigDocuments.svelte';
   import ConfigHistory from '../components/services/ConfigHistory.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Section from '../components/ui/Section.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
+  import { SHARED_CONFIG } from '../model/application';
   import { MASK, isEditable } from '../model/forms';
+  import { siblingId } from '../model/scope';
 
   let { name }: { name: string } = $props();
 
   const POLL_MS = 5_000;
 
-  const fetchSettings = () => Promise.all([getOptional<Config>(apiPath('configs', name)), getOptional<Secret>(apiPath('secrets', name))]);
+  const fetchSettings = () =>
+    Promise.all([
+      getOptional<Config>(apiPath('configs', name)),
+      getOptional<Secret>(apiPath('secrets', name)),
+      getOptional<Config>(apiPath('configs', siblingId(name, SHARED_CONFIG))),
+    ]);
   const settings = new Query<Awaited<ReturnType<typeof fetchSettings>>>();
   const onsaved = () => settings.load(fetchSettings);
 
@@ -39,7 +47,7 @@
 
 <ErrorMessage problem={settings.problem} />
 {#if application && settings.value}
-  {@const [config, secret] = settings.value}
+  {@const [config, secret, shared] = settings.value}
   {@const template = { metadata: { name: application.metadata.name, scope: application.metadata.scope ?? '' } }}
   {@const editsVariables = isEditable('applications', 'env', application)}
   <Section title={text.title}>
@@ -48,6 +56,10 @@
     {/snippet}
     {@render entries(text.title, text.note, config?.spec.values)}
   </Section>
+  {#if !application.spec.sdk}
+    <ConfigDocuments config={config ?? undefined} metadata={template.metadata} {onsaved} />
+    <ConfigDocuments config={shared ?? undefined} metadata={{ ...template.metadata, name: SHARED_CONFIG }} {onsaved} />
+  {/if}
   <Section title={t().nav.secrets}>
     {#snippet aside()}
       <div class="toolbar"><EditButton label={text.editSecrets} plural="secrets" resource={secret ?? undefined} only={['secrets']} {template} {onsaved} /></div>

@@ -4,6 +4,9 @@ import { changedFields } from './resource';
 import { lineage, withNames } from './scope';
 import type { Tone } from './unit';
 
+/** The name of the configuration whose documents all applications of an environment read. */
+export const SHARED_CONFIG = 'shared-config';
+
 /** A desired or running instance. */
 export interface Instance {
   application: string;
@@ -108,7 +111,12 @@ export function rolloutOf({ metadata, status }: Application) {
 
 /** The keys that a configuration version added, changed or removed; `null` if its predecessor is no longer kept. */
 export function changedKeys(history: ConfigVersion[], version: number): string[] | null {
-  const valuesOf = (number: number) => (number === 0 ? {} : history.find((other) => other.version === number)?.values);
+  const valuesOf = (number: number) => {
+    if (number === 0) return {};
+
+    const found = history.find((other) => other.version === number);
+    return found && { ...found.values, ...found.documents };
+  };
   const [before, after] = [valuesOf(version - 1), valuesOf(version)];
   return before && after ? changedFields(before, after).map(({ path }) => path) : null;
 }

@@ -16,6 +16,9 @@ interface Named {
   id?: string;
 }
 
+/** The id of the resource `name` in the scope of the resource `id`. */
+export const siblingId = (id: string, name: string) => name + (id.match(SCOPE_TAG)?.[0] ?? '');
+
 /** Identifies a resource among all of its kind. */
 export const idOf = ({ id, name }: Named) => id || name;
 

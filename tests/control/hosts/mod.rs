@@ -3,4 +3,5 @@
 mod assignments;
 mod buckets;
 mod caches;
+mod documents;
 pub(crate) mod stateful;

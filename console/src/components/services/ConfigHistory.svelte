@@ -23,10 +23,15 @@
   const { fields, config: text } = $derived(t());
   const columns = $derived([fields.version, fields.at, fields.changed_by, text.changedKeys, fields.actions]);
 
-  const effects = (values: Values) => describeChanges(config.spec.values, values, {}).map(({ path, before, after }) => `${path}: ${before} → ${after}`);
+  const effects = (values: Values, documents: Values) => [
+    ...describeChanges(config.spec.values, values, {}).map(({ path, before, after }) => `${path}: ${before} → ${after}`),
+    ...Object.keys({ ...config.spec.documents, ...documents })
+      .filter((key) => config.spec.documents?.[key] !== documents[key])
+      .map((key) => (key in documents ? text.restores(key) : text.removes(key))),
+  ];
 
-  async function rollBack(values: Values) {
-    const saved = await putResource('configs', { ...toDraft(config), spec: { values } }, config, false);
+  async function rollBack(values: Values, documents: Values) {
+    const saved = await putResource('configs', { ...toDraft(config), spec: { values, documents } }, config, false);
     if (saved.kind === 'Operation') navigate(resultPath('configs', saved));
     else await onsaved();
   }
@@ -34,7 +39,7 @@
 
 <Section title={text.history}>
   <Table label={text.history} {columns} items={history} key={({ version }) => String(version)}>
-    {#snippet row({ version, at, by, values })}
+    {#snippet row({ version, at, by, values, documents = {} })}
       <th>{version}</th>
       <td class="nowrap">{formatTime(at)}</td>
       <td>{by}</td>
@@ -45,7 +50,7 @@
         {:else}
           <ActionButton label={text.rollBack} permission={isPermitted('resources.write', config.metadata.scope, 'configs')}>
             {#snippet dialog(onclose)}
-              <FormDialog title={text.rollBackTo(version)} effects={effects(values)} onsubmit={() => rollBack(values)} {onclose} />
+              <FormDialog title={text.rollBackTo(version)} effects={effects(values, documents)} onsubmit={() => rollBack(values, documents)} {onclose} />
             {/snippet}
           </ActionButton>
         {/if}

@@ -1,6 +1,7 @@
 //! Reads a ZIP archive in memory with the `zip` crate, within limits that a hostile archive cannot exceed.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
@@ -135,6 +136,18 @@ fn checksum(reader: impl Read, limit: u64) -> Option<(u64, u32)> {
     let mut reader = CrcReader::new(reader.take(limit));
     let length = io::copy(&mut reader, &mut io::sink()).ok()?;
     Some((length, reader.crc().sum()))
+}
+
+/// Extracts the files of a ZIP archive into memory, by path. Returns `None` if the archive is damaged or ambiguous, or
+/// if its files exceed `budget` bytes.
+pub fn unzip(bytes: &[u8], mut budget: usize) -> Option<BTreeMap<String, Vec<u8>>> {
+    let mut archive = Archive::open(bytes).filter(|archive| !archive.has_hidden_entries)?;
+    let names = std::mem::take(&mut archive.names).into_iter().enumerate();
+
+    names
+        .filter(|(_, name)| !name.ends_with('/'))
+        .map(|(index, name)| Some((name, archive.content(index, &mut budget)?)))
+        .collect()
 }
 
 /// An untrusted ZIP archive, such as a JAR, that has been opened in memory to look for libraries.

@@ -14,4 +14,5 @@ pub mod osv;
 mod version;
 mod xml;
 
+pub use archive::unzip;
 pub use inventory::{Component, Ecosystem, Inventory, ReadError};

@@ -12,6 +12,7 @@ use dujiang_sbom::{ReadError, cyclonedx, jar};
 
 use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
+use crate::nacos_export::{ExportError, NacosExport};
 use crate::openapi;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -28,6 +29,8 @@ pub enum DirectoryError {
     List { dir: PathBuf, error: io::Error },
     #[error("cannot read {path}: {error}")]
     Read { path: PathBuf, error: io::Error },
+    #[error("cannot read {path}: {error}")]
+    Export { path: PathBuf, error: ExportError },
     #[error("{path} is not a regular file")]
     NotRegular { path: PathBuf },
     #[error("{path} exceeds 16 MiB")]
@@ -57,7 +60,10 @@ pub type Files = BTreeMap<String, String>;
 /// Reads the files below `root` whose relative path `is_selected` accepts, as texts by that path. A Java archive is
 /// replaced by its SBOM. Hidden directories, build outputs and links to directories are skipped, and a file above 16
 /// MiB is an error.
-fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, DirectoryError> {
+fn read_files(
+    root: &Path,
+    mut is_selected: impl FnMut(&str) -> bool,
+) -> Result<Files, DirectoryError> {
     let mut files = Files::new();
     let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
@@ -127,7 +133,9 @@ fn sbom_of_archive(path: &Path, name: &str) -> String {
 fn decode(path: &str, bytes: Vec<u8>) -> io::Result<String> {
     if !matches!(
         FileKind::of(path),
-        Some(FileKind::Manifest | FileKind::Spring)
+        Some(
+            FileKind::Manifest | FileKind::Spring | FileKind::NacosDocument | FileKind::JavaSource
+        )
     ) {
         return String::from_utf8(bytes).map_err(io::Error::other);
     }
@@ -179,13 +187,46 @@ pub fn read_advisories(dir: &Path) -> Result<Database, DirectoryError> {
 
 /// Reads the files of a project that standards can check, such as migrations, manifests and OpenAPI documents.
 pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
-    let mut files = read_files(dir, |path| FileKind::of(path).is_some())?;
+    let mut exports = Vec::new();
+    let mut files = read_files(dir, |path| {
+        if is_nacos_archive(path) {
+            exports.push(path.to_owned());
+        }
+        FileKind::of(path).is_some()
+    })?;
+
+    for path in exports {
+        files.extend(read_nacos_export(&dir.join(&path), &path)?);
+    }
+    files.retain(|path, text| {
+        FileKind::of(path) != Some(FileKind::JavaSource) || text.contains("Scheduled")
+    });
+
     for (path, text) in &mut files {
         if FileKind::of(path) == Some(FileKind::OpenApi) {
             *text = bundle_within(dir, &dir.join(path), text);
         }
     }
     Ok(files)
+}
+
+/// Whether a file has the name that Nacos gives an export, such as `nacos_config_export_20260310.zip`.
+fn is_nacos_archive(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    name.starts_with("nacos_config") && name.rsplit('.').next() == Some("zip")
+}
+
+/// Reads the Nacos export at `path` as files of a project, named `NAME!/GROUP/DATA_ID`.
+pub fn read_nacos_export(path: &Path, name: &str) -> Result<Files, DirectoryError> {
+    let export = NacosExport::read(path).map_err(|error| DirectoryError::Export {
+        path: path.to_owned(),
+        error,
+    })?;
+    Ok(export
+        .documents
+        .into_iter()
+        .map(|(key, text)| (format!("{name}!/{key}"), text))
+        .collect())
 }
 
 /// Reads an OpenAPI document that the user has named, bundled with the files that the document refers to. Fails if the

@@ -9,12 +9,15 @@ mod advisories;
 mod cpu_time;
 mod dependencies;
 mod directory;
+mod document_secrets;
+mod effective_config;
 mod examples;
 mod files;
 mod flyway;
 mod input_error;
 mod job;
 mod kinds;
+mod nacos_export;
 mod openapi;
 mod outcome;
 pub mod positions;
@@ -23,6 +26,7 @@ mod rule;
 mod rulebook;
 mod sandbox;
 mod sarif;
+mod scheduled;
 pub mod scorecard;
 mod spring;
 mod sql;
@@ -31,8 +35,10 @@ mod subject;
 pub use advisories::AdvisorySetSpec;
 pub use dependencies::{DEPENDENCY_KINDS, match_advisories};
 pub use directory::{
-    DirectoryError, Files, built_in, read_advisories, read_openapi, read_project, read_standards,
+    DirectoryError, Files, built_in, read_advisories, read_nacos_export, read_openapi,
+    read_project, read_standards,
 };
+pub use document_secrets::{Extracted, extract_secrets, first_secret_line};
 pub use dujiang_sbom::osv::Database as Advisories;
 pub use examples::test_examples;
 pub use files::{SourceOptions, is_dependency_source, subjects_of_files};
@@ -41,6 +47,7 @@ pub use kinds::{
     Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec,
     WaiverStatus, register,
 };
+pub use nacos_export::{ExportError, NacosExport};
 pub use rulebook::{Finding, Report, Rulebook};
 pub use sandbox::{Budget, SandboxError, serve_sandbox};
 pub use sarif::sarif;

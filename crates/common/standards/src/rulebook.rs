@@ -164,6 +164,26 @@ impl Report {
         self.findings.push(finding);
     }
 
+    /// The gaps for a person to read. Gaps with the same reason, as in the modules of a Maven project, become one line.
+    pub fn grouped_gaps(&self) -> Vec<String> {
+        let mut groups = BTreeMap::<String, Vec<&String>>::new();
+        for gap in &self.gaps {
+            // Counts and examples differ between files that have the same reason.
+            let (_, reason) = gap.split_once(": ").unwrap_or(("", gap));
+            let reason = reason.split(", such as").next().unwrap_or_default();
+            groups
+                .entry(reason.replace(char::is_numeric, ""))
+                .or_default()
+                .push(gap);
+        }
+
+        let summarize = |gaps: Vec<&String>| match gaps.len() - 1 {
+            0 => gaps[0].clone(),
+            others => format!("{} (and {others} similar)", gaps[0]),
+        };
+        groups.into_values().map(summarize).collect()
+    }
+
     /// Merges the report of another standards check into this report: adds its counts, and appends its findings and
     /// gaps.
     pub fn append(&mut self, other: Self) {

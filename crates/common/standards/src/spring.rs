@@ -1,8 +1,14 @@
 //! The facts of Spring Boot's configuration files, in the properties format or in YAML.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::input_error::{InputError, yaml_error};
+
+/// The kind of subject for Spring's configuration.
+pub(crate) const KIND: &str = "SpringConfig";
 /// The normalized name of the Spring property that lists the profiles for which one document of a file applies.
 const ON_PROFILE: &str = "spring.config.activate.onprofile";
 
@@ -12,6 +18,9 @@ struct Property {
     name: String,
     /// The property's value as written in the file, with each placeholder replaced by its default.
     value: String,
+    /// The value with its placeholders.
+    #[serde(skip)]
+    written: String,
     path: String,
     line: Option<usize>,
 }
@@ -19,12 +28,26 @@ struct Property {
 impl Property {
     fn new(path: &str, value: &str, line: Option<usize>) -> Self {
         Self {
-            name: path.to_lowercase().replace(['-', '_'], ""),
-            value: literal(value.trim()),
+            name: normalize(path),
+            value: literal(&without_references(value.trim())),
+            written: value.to_owned(),
             path: path.to_owned(),
             line,
         }
     }
+}
+
+/// A property's name as Spring's relaxed binding compares it.
+pub(crate) fn normalize(path: &str) -> String {
+    path.to_lowercase().replace(['-', '_'], "")
+}
+
+/// Removes the references that the platform replaces, such as `$(secret.key)` and `$(PGPASSWORD)`.
+fn without_references(value: &str) -> String {
+    let mut pieces = value.split("$(");
+    let mut result = pieces.next().unwrap_or_default().to_owned();
+    result.extend(pieces.map(|piece| piece.split_once(')').map_or(piece, |(_, rest)| rest)));
+    result
 }
 
 /// Replaces each Spring placeholder in a property's value, innermost first: `${NAME:DEFAULT}` by its default, and
@@ -65,19 +88,131 @@ fn facts(path: &str, properties: &[Property]) -> Value {
         .find(|property| property.name == ON_PROFILE);
     let profile = declared
         .map(|property| property.value.as_str())
-        .or(profile_of(path));
+        .or(profile_of(path))
+        .unwrap_or_default();
 
-    let gaps: Vec<String> = properties
+    let imports: Vec<&str> = properties
         .iter()
         .filter(|property| property.name.starts_with("spring.config.import"))
-        .map(|property| format!("what {} names is not read", property.path))
+        .flat_map(|property| property.written.split(',').map(str::trim))
         .collect();
-    json!({"profile": profile.unwrap_or_default(), "properties": properties, "is_partial": !gaps.is_empty(), "gaps": gaps})
+    let gap = |import: &&str| {
+        if import.contains("nacos:") {
+            "imported Nacos documents are checked when they are stored, or with `dujiang standards check --nacos`"
+        } else {
+            "the files that spring.config.import names are not read"
+        }
+    };
+    let gaps: Vec<&str> = imports.iter().map(gap).collect();
+
+    json!({
+        "profile": profile,
+        "is_active": profile.is_empty(),
+        "properties": properties,
+        "imports": imports,
+        "is_partial": !gaps.is_empty(),
+        "gaps": gaps,
+    })
+}
+
+/// The facts of each document in a configuration file, in YAML or in the properties format.
+pub(crate) fn of_file(path: &str, text: &str) -> Result<Vec<Value>, InputError> {
+    if path.rsplit('.').next() == Some("properties") {
+        return Ok(of_properties(path, text));
+    }
+
+    let documents: Vec<Value> =
+        serde_saphyr::from_multiple(text).map_err(|error| yaml_error(&error))?;
+    Ok(documents
+        .iter()
+        .map(|document| facts(path, &flatten(document)))
+        .collect())
+}
+
+/// The facts of the Nacos document at `path`, which ends in the data id. Empty for XML and HTML, which are not read.
+pub(crate) fn of_nacos_document(path: &str, text: &str) -> Result<Vec<Value>, InputError> {
+    let data_id = path.rsplit('/').next().unwrap_or_default();
+    let (stem, extension) = data_id.rsplit_once('.').unwrap_or((data_id, ""));
+
+    let mut all = match extension {
+        "properties" | "yaml" | "yml" => of_file(path, text)?,
+        "xml" | "html" => Vec::new(),
+        // The client chooses the format of any other document. JSON is a subset of YAML.
+        _ => match of_file(path, text) {
+            Ok(all) if all.iter().all(|facts| facts["properties"][0]["name"] != "") => all,
+            _ => of_properties(path, text),
+        },
+    };
+
+    for facts in &mut all {
+        facts["data_id"] = data_id.into();
+        if facts["profile"] == ""
+            && let Some((_, profile)) = stem.rsplit_once('-')
+        {
+            facts["profile"] = profile.into();
+            facts["is_active"] = false.into();
+        }
+    }
+    Ok(all)
+}
+
+/// The facts of the Spring properties that an application's `spec` sets by variables, system properties and arguments.
+pub(crate) fn of_environment(spec: &Value) -> Value {
+    let variables = &spec["env"];
+    // The sources follow in Spring's order of precedence, so a later property replaces an earlier property.
+    let mut properties = Vec::new();
+
+    for (name, value) in variables.as_object().into_iter().flatten() {
+        let property = Property::new(
+            &name.replace('_', "."),
+            value.as_str().unwrap_or_default(),
+            None,
+        );
+        properties.push(Property {
+            path: format!("spec.env.{name}"),
+            ..property
+        });
+    }
+
+    let options =
+        ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "JAVA_OPTS"].map(|name| &variables[name]);
+    let arguments = options
+        .into_iter()
+        .chain(spec["args"].as_array().into_iter().flatten());
+    let words: Vec<&str> = arguments
+        .filter_map(Value::as_str)
+        .flat_map(str::split_whitespace)
+        .collect();
+    let with_prefix = |prefix: &'static str| {
+        words
+            .iter()
+            .filter_map(move |word| word.strip_prefix(prefix)?.split_once('='))
+            .map(|(name, value)| Property::new(name, value, None))
+    };
+
+    properties.extend(with_prefix("-D"));
+    if let Some(json) = variables["SPRING_APPLICATION_JSON"].as_str() {
+        properties.extend(flatten(&serde_json::from_str(json).unwrap_or_default()));
+    }
+    properties.extend(with_prefix("--"));
+
+    // The standards for applications judge all other variables.
+    let effective: BTreeMap<String, Property> = properties
+        .into_iter()
+        .filter(|property| {
+            matches!(
+                property.name.split_once('.'),
+                Some(("spring" | "management" | "server", _))
+            )
+        })
+        .map(|property| (property.name.clone(), property))
+        .collect();
+    facts("", &effective.into_values().collect::<Vec<_>>())
 }
 
 /// The facts of each document in a `.properties` file, which is parsed as `java.util.Properties` does. A `#---` line
 /// separates documents.
-pub(crate) fn of_properties(path: &str, text: &str) -> Vec<Value> {
+fn of_properties(path: &str, text: &str) -> Vec<Value> {
     let mut documents = Vec::new();
     let mut properties = Vec::new();
     let mut lines = (1..).zip(text.lines().map(str::trim_start));
@@ -139,9 +274,8 @@ pub(crate) fn mask_build_properties(yaml: &str) -> String {
     yaml.split_inclusive('\n').map(mask).collect()
 }
 
-/// Flattens one YAML document of the Spring configuration file at `path` into the JSON that standards check: its
-/// profile, and its properties by dotted name.
-pub(crate) fn of_yaml(path: &str, document: &Value) -> Value {
+/// Flattens one YAML or JSON document into properties with dotted names.
+fn flatten(document: &Value) -> Vec<Property> {
     let mut properties = Vec::new();
     let mut pending = vec![(String::new(), document)];
     while let Some((prefix, value)) = pending.pop() {
@@ -166,5 +300,5 @@ pub(crate) fn of_yaml(path: &str, document: &Value) -> Value {
         }
     }
 
-    facts(path, &properties)
+    properties
 }

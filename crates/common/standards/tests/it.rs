@@ -282,6 +282,94 @@ fn finds_secrets_and_consoles_in_production_settings() {
     }
 }
 
+#[test]
+fn judges_the_profiles_and_variables_that_take_effect() {
+    const DEBUG: &str = "spring-no-debug-mode";
+
+    for (defaults, env, expected) in [
+        ("", "", ""),
+        ("spring.profiles.active=dev", "", DEBUG),
+        (
+            "spring.profiles.active=dev",
+            "SPRING_PROFILES_ACTIVE: prod",
+            "",
+        ),
+        (
+            "spring.profiles.group.prod=db, dev",
+            "SPRING_PROFILES_ACTIVE: prod",
+            DEBUG,
+        ),
+        (
+            "",
+            "JAVA_TOOL_OPTIONS: -Xss1m -Dspring.profiles.active=dev",
+            DEBUG,
+        ),
+        ("", "SERVER_ERROR_INCLUDE_STACKTRACE: always", DEBUG),
+        (
+            "",
+            r#"SPRING_APPLICATION_JSON: '{"spring.h2.console.enabled": true}'"#,
+            DEBUG,
+        ),
+        ("", "SPRING_DATASOURCE_PASSWORD: $(PGPASSWORD)", ""),
+    ] {
+        let project = format!("{PROJECT}env: {{{env}}}");
+        for development in ["application-dev.yml", "nacos/DEFAULT_GROUP/shop-dev.yml"] {
+            let files = [
+                ("dujiang.yaml", project.as_str()),
+                ("application.properties", defaults),
+                (development, "debug: true"),
+            ];
+            let of_variables = verdict(&[files[1], files[0]]);
+            assert_eq!(verdict(&files) + &of_variables, expected, "{files:?}");
+        }
+    }
+}
+
+#[test]
+fn import_is_examined_only_with_its_document() {
+    let gaps = |data_id: &str| {
+        let importing = "spring.application.name: shop\nspring.config.import: ['nacos:${spring.application.name}.yml']";
+        let files = [
+            ("a/src/application.yml", importing),
+            ("b/src/application.yml", importing),
+            (&format!("export.zip!/G/{data_id}"), "a: 1"),
+        ];
+        let files = Files::from(files.map(|(path, text)| (path.to_owned(), text.to_owned())));
+
+        let report = shipped().check_project(
+            &subjects_of_files(&files, &SourceOptions::default()),
+            Timestamp::UNIX_EPOCH,
+        );
+        (report.score.not_examined, report.grouped_gaps().len())
+    };
+
+    assert_eq!(gaps("shop.yml"), (0, 0));
+    assert_eq!(gaps("other.yml"), (4, 1));
+}
+
+#[test]
+fn warns_of_a_scheduled_method_outside_a_singleton() {
+    const METHOD: &str = "@Scheduled(fixedRate = 10)\nvoid charge() {}";
+
+    for (setting, before, is_reported) in [
+        ("", "", true),
+        ("singleton: true", "", false),
+        ("", "// ", false),
+        ("", "@SchedulerLock(name = \"a\")\n", false),
+        ("", "@SchedulerLock(name = \"a\")\nvoid other() {}\n", true),
+    ] {
+        let found = verdict(&[
+            ("dujiang.yaml", &format!("{PROJECT}{setting}")),
+            ("src/main/java/Fees.java", &format!("{before}{METHOD}")),
+        ]);
+        assert_eq!(
+            found.contains("spring-scheduled-once"),
+            is_reported,
+            "{setting}{before}"
+        );
+    }
+}
+
 /// The verdict on a migration that follows the `earlier` migrations. The migration has version 10, which as text would
 /// sort before the earlier versions.
 fn verdict_after(earlier: &[&str], sql: &str) -> String {

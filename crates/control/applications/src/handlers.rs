@@ -7,6 +7,7 @@ use axum::extract::{Extension, Path, State};
 use dujiang_access::Action;
 use dujiang_api::bindings::{Bindings, LocalBindings};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
+use dujiang_api::documents::Documents;
 use dujiang_api::platform::{ApplicationSpec, DEV_TEST};
 use dujiang_api::protocol::Certificate;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -93,18 +94,26 @@ async fn bind(
         .await?
         .map(|secret| secret.spec)
         .unwrap_or_default();
+    let config = cluster
+        .resources
+        .get::<ConfigSpec>(&name)
+        .await?
+        .map(|config| config.spec)
+        .unwrap_or_default();
+    let shared = dujiang_hosts::shared_documents(&cluster, &stored);
+
     Ok(axum::Json(LocalBindings {
         certificate: Certificate {
             certificate,
             ca_certificate: public_keys.ca_certificate(),
             revocation_list: String::new(),
         },
-        config: cluster
-            .resources
-            .get::<ConfigSpec>(&name)
-            .await?
-            .map(|config| config.spec.values)
-            .unwrap_or_default(),
+        config: config.values,
+        documents: Documents {
+            own: config.documents.unwrap_or_default(),
+            shared: shared.documents,
+            shared_secrets: keys.decrypt_all(&shared.secrets),
+        },
         secrets: keys.decrypt_all(&secrets.secrets),
         bindings: Bindings {
             key: keys.active().0,

@@ -26,6 +26,7 @@ use dujiang_types::isolation::ApplicationFlows;
 use dujiang_types::{AppId, DcId, HostId, ObjectMeta, Revision, Secret, UnitId};
 
 use crate::keys::KeySnapshot;
+use crate::shared_documents;
 use crate::{records, storage};
 
 /// The number of most recently purged units that an assignment lists for erasure. A host that is down while more units
@@ -275,6 +276,13 @@ impl Catalog {
             } else {
                 (None, None, None)
             };
+            let shared = match application {
+                Some(application) if runs => {
+                    let previous = assignment.shared_documents.get(id).map(Arc::as_ref);
+                    shared_documents::prepare(&self.cache, &self.keys, application, previous)
+                }
+                _ => None,
+            };
             let scrape_job = application.and_then(|application| self.scrape_job(host, application));
 
             patch.applications.insert(
@@ -285,6 +293,9 @@ impl Catalog {
                 id.clone(),
                 config.map(|config| Arc::new(config.spec.clone())),
             );
+            patch
+                .shared_documents
+                .insert(id.clone(), shared.map(Arc::new));
             patch.caches.insert(
                 id.clone(),
                 durable.map(|durable| Arc::new(durable.status.clone())),

@@ -11,6 +11,7 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::documents::SHARED_CONFIG;
 use dujiang_api::host::HostSpec;
 use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::operation::OperationSpec;
@@ -25,6 +26,7 @@ use dujiang_control_core::cache::{
     ResourceCache, TASKS_PREFIX, USERS_PREFIX,
 };
 use dujiang_control_core::database_certificates::revocation_checksum;
+use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{AppId, HostId, UnitId};
 
 use crate::catalog::{Catalog, Outdated, share_of};
@@ -92,6 +94,9 @@ impl Interest {
         match change.plural() {
             UnitSpec::PLURAL => self.add_unit(old, &catalog.cache, &id.parse().ok()?),
             ApplicationSpec::PLURAL => self.add_application(catalog, old, &id.parse().ok()?),
+            ConfigSpec::PLURAL | SecretSpec::PLURAL if name_of(id) == SHARED_CONFIG => {
+                self.add_shared_config(&catalog.cache, id);
+            }
             ConfigSpec::PLURAL | SecretSpec::PLURAL | DurableCacheSpec::PLURAL => {
                 let id: AppId = id.parse().ok()?;
                 for host in catalog.cache.applications.get(&id)?.status.placement.keys() {
@@ -127,6 +132,17 @@ impl Interest {
         }
 
         Some(())
+    }
+
+    /// Marks the applications in the environment of the shared configuration `id`.
+    fn add_shared_config(&mut self, cache: &ResourceCache, id: &str) {
+        for (reader, application) in &cache.applications {
+            if sibling_id(reader.as_str(), SHARED_CONFIG) == id {
+                for host in application.status.placement.keys() {
+                    self.host(host).applications.insert(reader.clone());
+                }
+            }
+        }
     }
 
     fn add_task(&mut self, catalog: &mut Catalog, key: &str) {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use dujiang_control_core::Cluster;
-use dujiang_pki::{KeyStore, Keyring, RootKeys};
-use dujiang_types::UnitId;
+use dujiang_pki::{ApplicationKeys, KeyStore, Keyring, RootKeys};
 use dujiang_types::keys::KeyName;
 use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{ObjectMeta, UnitId};
 use tokio::sync::watch;
 
 /// The capability to derive the credentials that assignments carry to hosts.
@@ -52,6 +52,11 @@ impl KeySnapshot {
     /// Returns the keyring that derives the passwords of databases and the passphrases of their backups.
     pub(crate) fn keyring(&self) -> Keyring {
         self.0.keyring()
+    }
+
+    /// Derives the keys that encrypt the secrets of `owner`.
+    pub(crate) fn application_keys(&self, owner: &ObjectMeta) -> ApplicationKeys {
+        ApplicationKeys::of(&self.0.secret(KeyName::PlatformSecret), owner)
     }
 
     /// The passwords of a volume's backups, one for each version of the platform secret.

@@ -14,6 +14,7 @@ mod keys;
 pub mod placement;
 mod records;
 mod reports;
+mod shared_documents;
 mod singletons;
 mod storage;
 mod storage_keys;
@@ -38,6 +39,7 @@ use crate::storage_keys::StorageKeys;
 pub use crate::records::assigned_work;
 pub use crate::reports::work_report;
 pub use crate::storage::s3_gateways;
+pub use shared_documents::shared_documents;
 
 pub use crate::keys::AssignmentKeys;
 

@@ -4,6 +4,7 @@
 
 use dujiang_api::initial_unit::initial_unit;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::settings::ConfigSpec;
 use dujiang_api::unit::{Durability, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{
@@ -14,7 +15,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_standards::{
     DEPENDENCY_KINDS, Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec,
-    TenantStandardSpec, WaiverSpec, WaiverStatus,
+    TenantStandardSpec, WaiverSpec, WaiverStatus, first_secret_line,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -47,6 +48,10 @@ impl AdmissionStep for StandardsAdmission {
             return Ok(());
         };
 
+        if new.kind == ConfigSpec::KIND {
+            reject_plain_secrets(&new, request.old.as_ref())?;
+        }
+
         match &*new.kind {
             StandardSpec::KIND | TenantStandardSpec::KIND => {
                 admit_standard(context, request, &new).await
@@ -59,6 +64,22 @@ impl AdmissionStep for StandardsAdmission {
             _ => Ok(()),
         }
     }
+}
+
+/// Refuses a new or changed configuration document with a password in plain text. No enforcement level or waiver
+/// applies, because a password could never be removed from the audit log.
+fn reject_plain_secrets(config: &Document, old: Option<&Document>) -> ApiResult<()> {
+    for (key, text) in config.spec["documents"].as_object().into_iter().flatten() {
+        if old.is_none_or(|old| old.spec["documents"][key] != *text)
+            && let Some(line) = first_secret_line(key, text.as_str().unwrap_or_default())
+        {
+            return Err(ApiError::invalid(format!(
+                "line {line} of {key} holds a password or key; store the value as a secret and write $(secret.KEY), or use `dujiang config document set`, which does both"
+            )));
+        }
+    }
+
+    Ok(())
 }
 
 /// The asynchronous unit that a write of an application newly asks for, if any.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
+use dujiang_api::settings::ConfigSpec;
 use dujiang_api::{Document, Kind, Object};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::{Reader, Record, Transaction};
@@ -105,7 +106,7 @@ fn declared_team(cluster: &Cluster, document: &Document) -> Option<String> {
         return Some(owner.to_owned());
     }
 
-    let application = if document.kind == MigrationSetSpec::KIND {
+    let application = if [MigrationSetSpec::KIND, ConfigSpec::KIND].contains(&&*document.kind) {
         document.id()
     } else {
         document.spec["application"].as_str()?
@@ -151,9 +152,15 @@ pub fn team_and_zone(
 /// `old` is the stored version that a write replaces, if any.
 pub async fn input_of_resource(
     cluster: &Cluster,
-    document: Document,
-    old: Option<Document>,
+    mut document: Document,
+    mut old: Option<Document>,
 ) -> ApiResult<Input> {
+    // No rule reads the earlier versions of a configuration, which are most of its size.
+    if document.kind == ConfigSpec::KIND {
+        document.status.take();
+        old = None;
+    }
+
     let scope = document.inner_scope();
     let owner = declared_team(cluster, &document);
     let (team, zone) = team_and_zone(&cluster.cache.read().await?, &scope, owner)?;
@@ -212,12 +219,13 @@ pub(crate) async fn stored_inputs(
 }
 
 /// Whether a standard that judges `subject_kind` has anything to check in a resource of `kind`. This is true for equal
-/// kinds, for the `OpenApi` document of an `Api`, and for each `Migration` of a `MigrationSet`.
+/// kinds, for the `OpenApi` document of an `Api`, for the documents of a `Config`, and for each
+/// `Migration` of a `MigrationSet`.
 pub(crate) fn has_subjects(kind: &str, subject_kind: &str) -> bool {
     kind == subject_kind
         || matches!(
             (kind, subject_kind),
-            ("Api", "OpenApi") | ("MigrationSet", "Migration")
+            ("Api", "OpenApi") | ("Config", "SpringConfig") | ("MigrationSet", "Migration")
         )
 }
 

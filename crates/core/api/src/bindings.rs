@@ -24,6 +24,8 @@ pub const SIDECAR_SESSION_NAME: &str = "dujiang-sidecar";
 pub const POD_LIVENESS_PORT: u16 = 18_079;
 /// The port of a Pod on which a member accepts its peers and callers, and on which a singleton gets its lease.
 pub const POD_MEMBER_PORT: u16 = 18_444;
+/// The standard port of OTLP over HTTP, on which the sidecar receives its program's spans and metrics.
+pub const OTLP_PORT: u16 = 4_318;
 /// The directory of a Pod with the application's configuration and secrets.
 pub const POD_SETTINGS_DIR: &str = "/dujiang/settings";
 /// The file with the [`Bindings`], which only the sidecar can read.
@@ -90,6 +92,10 @@ pub struct LocalBindings {
     pub config: BTreeMap<String, String>,
     /// The application's secrets by name, in plain text.
     pub secrets: BTreeMap<String, Secret>,
+    /// The configuration documents that the application can read.
+    #[serde(default)]
+    #[schema(value_type = Object)]
+    pub documents: crate::documents::Documents,
 }
 
 /// The current locations of an application's units and durable cache, which a sidecar learns from its host's gateway.
@@ -140,7 +146,7 @@ pub fn cache_generation<'a>(
 
 /// The ports on the loopback interface that one application instance uses: the port of its program, and the ports of
 /// its sidecar's endpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ports {
     /// The port on which the application's program listens.
     pub program: u16,
@@ -148,26 +154,29 @@ pub struct Ports {
     pub database: u16,
     /// The loopback port on which the sidecar accepts the application's connections to its cache.
     pub cache: u16,
-    /// The loopback port on which the sidecar accepts the application's calls to other services.
-    pub services: u16,
+    /// For each application that the program calls, the loopback port on which the sidecar accepts those calls.
+    pub services: BTreeMap<AppId, u16>,
     /// The loopback port on which the sidecar accepts the application's S3 requests.
     pub bucket: u16,
 }
 
 impl Ports {
-    /// The ports within a Pod, which has its own loopback interface.
-    pub const POD: Self = Self {
-        program: 18_080,
-        database: 18_081,
-        cache: 18_082,
-        services: 18_083,
-        bucket: 18_084,
-    };
+    /// The ports within a Pod or a sandbox, which has its own loopback interface. `services` are the applications that the
+    /// program calls.
+    pub fn fixed(services: &[AppId]) -> Self {
+        Self {
+            program: 18_080,
+            database: 18_081,
+            cache: 18_082,
+            bucket: 18_084,
+            services: services.iter().cloned().zip(18_100..18_200).collect(),
+        }
+    }
 
     /// The additional environment variables of a program whose application has a bucket, under the names that the AWS
     /// SDKs read. The variables point at the sidecar's S3 endpoint, and `name` is both the bucket's name and the access
     /// key ID.
-    pub fn bucket_environment(self, name: &str, secret_key: &str) -> BTreeMap<String, String> {
+    pub fn bucket_environment(&self, name: &str, secret_key: &str) -> BTreeMap<String, String> {
         let endpoint = format!("http://127.0.0.1:{}", self.bucket);
         let variables = [
             ("AWS_ENDPOINT_URL", endpoint.as_str()),
@@ -186,9 +195,8 @@ impl Ports {
     /// The environment variables of an application's program, such as `PORT` and `DATABASE_URL`. `token` authenticates
     /// the program to its sidecar, and `dir` holds the configuration and secrets files.
     pub fn environment(
-        self,
+        &self,
         name: &str,
-        services: &[AppId],
         token: &str,
         dir: &str,
     ) -> BTreeMap<String, String> {
@@ -196,7 +204,7 @@ impl Ports {
             program,
             database,
             cache,
-            services: port,
+            services,
             ..
         } = self;
         let variables = [
@@ -226,10 +234,22 @@ impl Ports {
             ("OTEL_SERVICE_NAME", name.to_owned()),
             ("OTEL_PROPAGATORS", "tracecontext,baggage".to_owned()),
             ("OTEL_TRACES_SAMPLER", "parentbased_always_off".to_owned()),
+            (
+                "OTEL_EXPORTER_OTLP_ENDPOINT",
+                format!("http://127.0.0.1:{OTLP_PORT}"),
+            ),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf".to_owned()),
+            // Logs are read from standard output.
+            ("OTEL_LOGS_EXPORTER", "none".to_owned()),
+            // In milliseconds. Metrics are exported as often as they are scraped.
+            ("OTEL_METRIC_EXPORT_INTERVAL", "10000".to_owned()),
+            ("OTEL_BSP_SCHEDULE_DELAY", "1000".to_owned()),
+            // Only the stable conventions have the database metrics from which the service map is drawn.
+            ("OTEL_SEMCONV_STABILITY_OPT_IN", "database".to_owned()),
         ];
 
-        // A gRPC channel has no base path, so its authority names the service.
-        let urls = services.iter().flat_map(|service| {
+        // These variables contain no credential, because libraries copy URLs into exceptions and spans.
+        let urls = services.iter().flat_map(|(service, port)| {
             let prefix = format!(
                 "SERVICE_{}",
                 service.as_str().to_uppercase().replace('-', "_")
@@ -237,10 +257,10 @@ impl Ports {
             [
                 (
                     format!("{prefix}_URL"),
-                    format!("http://127.0.0.1:{port}/{token}/{service}"),
+                    format!("http://127.0.0.1:{port}"),
                 ),
                 (format!("{prefix}_ADDRESS"), format!("127.0.0.1:{port}")),
-                (format!("{prefix}_AUTHORITY"), format!("{token}.{service}")),
+                (format!("{prefix}_AUTHORITY"), service.to_string()),
             ]
         });
 

@@ -7,12 +7,14 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::documents::{self, SHARED_CONFIG, Texts};
 use crate::platform::{ApplicationSpec, Empty};
 use crate::{AccessClass, AuthzAttributes, Kind, Object, Reference, ResourceSet};
 
-/// The number of configuration versions that are kept for a rollback. Given the size limit of a version, all versions
-/// fit in one store value.
+/// The number of configuration versions that are kept for a rollback.
 const HISTORY_MAX: usize = 10;
+/// The maximum size of the kept versions, as JSON. With the spec, the versions must fit in one store value of 512 KiB.
+const HISTORY_BYTES_MAX: usize = 320 << 10;
 const BYTES_MAX: usize = 16 << 10;
 
 /// The configuration of the application with the same name.
@@ -22,6 +24,9 @@ pub struct ConfigSpec {
     /// The configuration values by key. The application reads them from the JSON file that its environment variable
     /// `CONFIG_FILE` names.
     pub values: BTreeMap<String, String>,
+    /// The documents for Nacos clients, by `GROUP/DATA_ID`. A write without this field keeps the stored documents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub documents: Option<BTreeMap<String, String>>,
 }
 
 /// The recent versions of a configuration.
@@ -38,6 +43,9 @@ pub struct ConfigVersion {
     pub version: u64,
     /// The configuration values of this version.
     pub values: BTreeMap<String, String>,
+    /// The documents of this version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub documents: BTreeMap<String, String>,
     /// The user who stored this version.
     pub by: String,
     /// When this version was stored.
@@ -45,23 +53,40 @@ pub struct ConfigVersion {
     pub at: Timestamp,
 }
 
+impl ConfigSpec {
+    /// The documents by `GROUP/DATA_ID`; empty if the configuration has none.
+    pub fn documents(&self) -> &Texts {
+        static NONE: Texts = Texts::new();
+        self.documents.as_ref().unwrap_or(&NONE)
+    }
+}
+
 impl ConfigStatus {
-    /// Adds a version unless the values are the current ones, and drops the oldest beyond ten.
-    pub fn record(&mut self, values: &BTreeMap<String, String>, by: &str, at: Timestamp) {
+    /// Adds `spec` as a version unless it equals the current version. Drops the oldest versions beyond ten, or beyond
+    /// 320 KiB. The size limits of a spec leave room for at least two versions.
+    pub fn record(&mut self, spec: &ConfigSpec, by: &str, at: Timestamp) {
         let current = self.history.first();
-        if current.is_none_or(|current| current.values != *values) {
-            let version = current.map_or(1, |current| current.version + 1);
-            self.history.insert(
-                0,
-                ConfigVersion {
-                    version,
-                    values: values.clone(),
-                    by: by.to_owned(),
-                    at,
-                },
-            );
-            self.history.truncate(HISTORY_MAX);
+        if current.is_some_and(|current| {
+            current.values == spec.values && current.documents == *spec.documents()
+        }) {
+            return;
         }
+
+        let version = ConfigVersion {
+            version: current.map_or(1, |current| current.version + 1),
+            values: spec.values.clone(),
+            documents: spec.documents().clone(),
+            by: by.to_owned(),
+            at,
+        };
+        self.history.insert(0, version);
+        self.history.truncate(HISTORY_MAX);
+
+        let mut bytes = 0;
+        self.history.retain(|version| {
+            bytes += serde_json::json!(version).to_string().len();
+            bytes <= HISTORY_BYTES_MAX
+        });
     }
 }
 
@@ -103,6 +128,16 @@ pub(crate) fn attributes_of(application: &str) -> AuthzAttributes {
     }
 }
 
+/// The id of the application that owns a `Config` or a `Secret`; `None` if the whole environment shares the resource.
+fn owner<K: Kind>(settings: &Object<K>) -> Option<&str> {
+    (settings.name() != SHARED_CONFIG).then(|| settings.id())
+}
+
+fn owner_references<K: Kind>(settings: &Object<K>) -> Vec<Reference> {
+    let reference = |id| Reference::to::<ApplicationSpec>("metadata.name", id);
+    owner(settings).map(reference).into_iter().collect()
+}
+
 impl Kind for ConfigSpec {
     type Status = ConfigStatus;
 
@@ -115,7 +150,7 @@ impl Kind for ConfigSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
-    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL, "environments"];
 
     fn initial_status(&self, _: Timestamp) -> ConfigStatus {
         ConfigStatus::default()
@@ -128,17 +163,20 @@ impl Kind for ConfigSpec {
         errors: &mut FieldErrors,
     ) {
         validate("spec.values", &new.spec.values, errors);
+        documents::validate(new.spec.documents(), errors);
+        errors.require(
+            owner(new).is_some() || new.spec.values.is_empty(),
+            "spec.values",
+            "only documents can be shared; set the value for each application",
+        );
     }
 
     fn references(config: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>(
-            "metadata.name",
-            config.id(),
-        )]
+        owner_references(config)
     }
 
     fn attributes(config: &Object<Self>) -> AuthzAttributes {
-        attributes_of(config.id())
+        owner(config).map(attributes_of).unwrap_or_default()
     }
 }
 
@@ -151,7 +189,7 @@ impl Kind for SecretSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
-    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL, "environments"];
     const HOLDS_DATA: bool = true;
     const SECRET_FIELDS: &'static [&'static str] = &["spec.secrets"];
 
@@ -169,13 +207,10 @@ impl Kind for SecretSpec {
     }
 
     fn references(secret: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>(
-            "metadata.name",
-            secret.id(),
-        )]
+        owner_references(secret)
     }
 
     fn attributes(secret: &Object<Self>) -> AuthzAttributes {
-        attributes_of(secret.id())
+        owner(secret).map(attributes_of).unwrap_or_default()
     }
 }

@@ -58,6 +58,16 @@ pub struct PlatformSummary {
     pub key_stamps: BTreeMap<KeyName, String>,
 }
 
+/// The shared configuration documents of an environment, prepared for one of its applications.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedDocuments {
+    /// The stored texts by `GROUP/DATA_ID`.
+    pub documents: BTreeMap<String, String>,
+    /// The secrets to which the texts refer, each encrypted with the application's key.
+    pub secrets: BTreeMap<String, String>,
+}
+
 macro_rules! sections {
     ($($(#[$doc:meta])* $name:ident: $key:ty => $value:ty,)*) => {
         /// Everything that one host runs, and the data that the host needs to run it, as of one store revision.
@@ -145,6 +155,8 @@ sections! {
     configs: AppId => ConfigSpec,
     /// The secrets of the applications with instances on the host, each encrypted with its application's key.
     secrets: AppId => SecretSpec,
+    /// The shared documents of its environment, for each application with instances on the host.
+    shared_documents: AppId => SharedDocuments,
     /// The primary and the replicas of each durable cache of the host's applications.
     caches: AppId => CacheStatus,
     /// The S3 gateways, nearest first, for each of the host's applications whose bucket has been created.

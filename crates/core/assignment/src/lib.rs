@@ -19,7 +19,7 @@ pub mod volume_task;
 
 pub use assignment::{
     Assignment, AssignmentPatch, PATCH_EVENT, PlatformSummary, SNAPSHOT_EVENT, Section,
-    SectionPatch, replacement,
+    SectionPatch, SharedDocuments, replacement,
 };
 pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
 pub use receiver::AssignmentReceiver;

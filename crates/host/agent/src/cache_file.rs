@@ -17,7 +17,9 @@ use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_assignment::{Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, UnitSummary};
+use dujiang_assignment::{
+    Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, SharedDocuments, UnitSummary,
+};
 use dujiang_service::files;
 use dujiang_types::{AppId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
@@ -42,6 +44,7 @@ struct CacheFile {
     application_units: Section<UnitId, UnitSummary>,
     configs: Section<AppId, ConfigSpec>,
     secrets: Section<AppId, SecretSpec>,
+    shared_documents: Section<AppId, SharedDocuments>,
     caches: Section<AppId, CacheStatus>,
     s3_gateways: Section<AppId, Vec<SocketAddr>>,
     pod_quotas: Section<Scope, PodQuota>,
@@ -64,6 +67,7 @@ impl CacheFile {
             application_units: assignment.application_units.clone(),
             configs: assignment.configs.clone(),
             secrets: assignment.secrets.clone(),
+            shared_documents: assignment.shared_documents.clone(),
             caches: assignment.caches.clone(),
             s3_gateways: assignment.s3_gateways.clone(),
             pod_quotas: assignment.pod_quotas.clone(),
@@ -101,6 +105,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         application_units: file.application_units,
         configs: file.configs,
         secrets: file.secrets,
+        shared_documents: file.shared_documents,
         caches: file.caches,
         s3_gateways: file.s3_gateways,
         pod_quotas: file.pod_quotas,

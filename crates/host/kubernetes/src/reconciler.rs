@@ -406,17 +406,14 @@ async fn apply_object(
     cluster.apply(object).await
 }
 
-/// Changes an annotation of a Pod whenever its bindings name other members. The kubelet then updates the Pod's files at
+/// Changes an annotation of a Pod whenever its bindings or settings change. The kubelet then updates the Pod's files at
 /// once, instead of within a minute.
 async fn refresh_bindings(cluster: &Cluster, pod: &Pod, workload: &Workload) {
-    let template = &workload.template;
-    if template.members.is_none() && template.uses.is_empty() {
-        return;
-    }
-
+    // The hash includes the random token, so that a reader of the annotation cannot test guesses of a secret.
+    let settings: Vec<_> = workload.settings.values().map(|file| &file.0).collect();
     let bindings = workload.credentials.get(BINDINGS_FILE).map(|file| &file.0);
     let hash = BuildHasherDefault::<DefaultHasher>::default()
-        .hash_one(bindings)
+        .hash_one((&workload.token.0, bindings, settings))
         .to_string();
     if pod.annotations().get(BINDINGS_ANNOTATION) != Some(&hash) {
         // After a failure, the next reconciliation tries again.

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use dujiang_api::documents::SHARED_CONFIG;
 use dujiang_api::operation::OperationResponse;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Kind, Object};
@@ -47,11 +48,12 @@ pub async fn edit<K: Kind>(
 /// Creates a placeholder application that runs nothing, if the application `name` does not exist. The application can
 /// then have configuration and secrets before its first deployment.
 pub(crate) async fn ensure_application(client: &Client, name: &str) -> Result<(), Failure> {
-    if client
-        .resources::<ApplicationSpec>()
-        .get_opt(name)
-        .await?
-        .is_some()
+    if name == SHARED_CONFIG
+        || client
+            .resources::<ApplicationSpec>()
+            .get_opt(name)
+            .await?
+            .is_some()
     {
         return Ok(());
     }

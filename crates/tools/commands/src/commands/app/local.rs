@@ -4,6 +4,7 @@ use std::path::Path;
 
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, LocalBindings, SECRETS_FILE};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
+use dujiang_api::documents::DOCUMENTS_FILE;
 use dujiang_api::process::ProcessType;
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, Identity, SigningRequest};
@@ -25,6 +26,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         bindings,
         config,
         secrets,
+        documents,
     } = client
         .post(
             &path,
@@ -43,6 +45,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         (BINDINGS_FILE, json!(bindings)),
         (CONFIG_FILE, json!(config)),
         (SECRETS_FILE, json!(secrets)),
+        (DOCUMENTS_FILE, json!(documents)),
     ] {
         let path = settings.path().join(name);
         dujiang_service::files::write_atomically(

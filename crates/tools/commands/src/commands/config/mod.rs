@@ -1,6 +1,12 @@
 //! `dujiang config`: changes an application's configuration, and rolls it back.
 
-use dujiang_api::settings::ConfigSpec;
+mod document;
+mod import;
+mod upload;
+
+use std::collections::BTreeSet;
+
+use dujiang_api::settings::{ConfigSpec, ConfigVersion};
 use dujiang_types::Failure;
 
 use crate::context::Context;
@@ -39,13 +45,26 @@ enum Command {
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
     },
+    /// Manage the documents that Nacos clients read, such as orders.yaml
+    #[command(
+        subcommand,
+        after_help = "Example:\n  dujiang config document set orders orders.yaml"
+    )]
+    Document(document::Command),
+    /// Import the documents of a Nacos namespace; their passwords and keys become secrets
+    #[command(after_help = "\
+A data id such as orders-prod.yaml belongs to the application orders. Other documents are shared within the environment.
+
+Example:
+  dujiang config import export.zip --applications orders,stock --dry-run")]
+    Import(import::Args),
     /// List the last ten versions
     #[command(after_help = "Example:\n  dujiang config history hello")]
     History {
         /// The application
         application: String,
     },
-    /// Store an earlier version's values as a new version
+    /// Store an earlier version's values and documents as a new version
     #[command(after_help = "Example:\n  dujiang config rollback hello 1")]
     Rollback {
         /// The application
@@ -64,6 +83,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
     let client = context.client()?;
     let response = match &args.command {
+        Command::Document(command) => {
+            return context.block_on(Box::pin(document::run(command, &client, args.output)));
+        }
+        Command::Import(import) => {
+            return context.block_on(Box::pin(import::run(import, &client, args.output)));
+        }
         Command::Set {
             application,
             values,
@@ -88,8 +113,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .hint(format!("see `dujiang config history {application}`"))
             };
 
+            let version = version.ok_or_else(missing)?;
             Ok(ConfigSpec {
-                values: version.ok_or_else(missing)?.values,
+                values: version.values,
+                documents: Some(version.documents),
             })
         })),
         Command::History { application } => {
@@ -101,8 +128,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 return output::json(&history);
             }
 
-            let mut table = Table::new(&["VERSION", "TIME", "BY", "VALUES"]);
-            for version in history {
+            let mut table = Table::new(&["VERSION", "TIME", "BY", "VALUES", "CHANGED DOCUMENTS"]);
+            for (index, version) in history.iter().enumerate() {
                 let values = format::join(
                     version
                         .values
@@ -113,8 +140,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     [
                         version.version.to_string(),
                         format!("{:.0}", version.at),
-                        version.by,
+                        version.by.clone(),
                         values,
+                        changed_documents(version, history.get(index + 1)),
                     ]
                     .map(Into::into),
                 );
@@ -125,4 +153,20 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
 
     edit::print::<ConfigSpec>(response?, args.output)
+}
+
+/// The keys of the documents that `version` has added, changed or removed.
+fn changed_documents(version: &ConfigVersion, previous: Option<&ConfigVersion>) -> String {
+    let after = &version.documents;
+    let before = match previous {
+        Some(previous) => &previous.documents,
+        None if version.version == 1 => return format::join(after.keys()),
+        None => return "unknown".to_owned(),
+    };
+
+    let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    format::join(
+        keys.into_iter()
+            .filter(|key| before.get(*key) != after.get(*key)),
+    )
 }
