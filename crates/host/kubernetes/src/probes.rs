@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::member_set::MemberReport;
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::InstanceReport;
-use dujiang_service::process::HEADER_REPORT;
+use dujiang_service::process::{HEADER_REPORT, unready_reason};
 use dujiang_types::tolerant;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -42,6 +42,7 @@ pub(crate) async fn probe(
             .await
             .ok();
 
+        let reason = response.as_ref().and_then(unready_reason);
         report.member = response.as_ref().and_then(member_report);
         report.ready = response.is_some_and(|response| response.status().is_success());
         report.failure.take_if(|_| report.ready);
@@ -49,7 +50,7 @@ pub(crate) async fn probe(
         let result = match &report.member {
             _ if report.ready => "ready",
             Some(member) if !member.health.reason.is_empty() => &member.health.reason,
-            _ => "the readiness probe fails",
+            _ => reason.as_deref().unwrap_or("the readiness probe fails"),
         };
         report.note = format!("{}, {result}", report.note);
     }

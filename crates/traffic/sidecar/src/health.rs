@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use dujiang_api::bindings::POD_LIVENESS_PORT;
 use dujiang_service::lock;
 use tokio::net::TcpListener;
@@ -36,9 +37,27 @@ const BUSY_AFTER: Duration = Duration::from_secs(1);
 /// which are two seconds apart.
 const LIVENESS_OUTAGE: Duration = Duration::from_secs(8);
 
-/// A running health check of the program. The future resolves to whether the program is ready, once the program has
-/// replied or has refused the connection.
-pub(crate) type Check<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
+/// Why the program is not ready. A failed deployment shows this message.
+#[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unready {
+    #[default]
+    #[error("the first readiness check has not finished")]
+    Unchecked,
+    #[error(
+        "nothing listens on 127.0.0.1:{0}; the program is still starting, or does not listen on the port in the variable PORT"
+    )]
+    NotListening(u16),
+    #[error("the probe {path} returned {status}; it must return 2xx without authentication")]
+    Status { path: String, status: StatusCode },
+    #[error("the probe {0} got no valid response; the program must serve HTTP/1.1 without TLS")]
+    InvalidResponse(String),
+    #[error("the program accepts connections, but does not respond to the readiness check")]
+    Silent,
+}
+
+/// A running health check of the program. The future resolves once the program has replied or has refused the
+/// connection.
+pub(crate) type Check<'a> = Pin<Box<dyn Future<Output = Result<(), Unready>> + Send + 'a>>;
 
 /// The application's program as [`Health::monitor`] sees it: something whose health can be checked, and whose requests
 /// have a time limit.
@@ -66,6 +85,8 @@ struct State {
     /// Whether the program was ready in the last health check that completed. It also becomes false when the program is
     /// found to be hung.
     is_ready: bool,
+    /// Why the last unsuccessful health check has failed.
+    failure: Unready,
     /// Whether the program has been ready at least once since it was last started.
     has_started: bool,
     is_busy: bool,
@@ -81,9 +102,14 @@ impl Health {
         lock(&self.state).is_ready
     }
 
-    /// Whether the program has replied to neither a health check nor a request for several seconds.
-    pub(crate) fn is_unresponsive(&self) -> bool {
-        !lock(&self.state).stall.is_zero()
+    /// Fails if the program is not ready, or has replied to neither a health check nor a request for several seconds.
+    pub(crate) fn readiness(&self) -> Result<(), Unready> {
+        let state = lock(&self.state);
+        if state.is_ready && state.stall.is_zero() {
+            Ok(())
+        } else {
+            Err(state.failure.clone())
+        }
     }
 
     /// Records that the program has begun a response, which shows that it is alive and not stuck. It then no longer
@@ -125,7 +151,7 @@ impl Health {
 
         let check = async {
             let _turn = self.checking.lock().await;
-            ping.await;
+            let _ = ping.await;
             self.record_reply();
         };
         tokio::select! {
@@ -145,8 +171,9 @@ impl Health {
         loop {
             let mut check = program.check();
             for _ in 0..STEPS_PER_CHECK {
-                if let Ok(is_ready) = timeout(STALL_STEP, &mut check).await {
-                    self.record_check(is_ready);
+                if let Ok(result) = timeout(STALL_STEP, &mut check).await {
+                    let is_ready = result.is_ok();
+                    self.record_check(result);
                     sleep(if is_ready {
                         CHECK_INTERVAL
                     } else {
@@ -166,12 +193,13 @@ impl Health {
         }
     }
 
-    fn record_check(&self, is_ready: bool) {
+    fn record_check(&self, result: Result<(), Unready>) {
         self.record_reply();
 
         let mut state = lock(&self.state);
-        state.is_ready = is_ready;
-        state.has_started |= is_ready;
+        state.is_ready = result.is_ok();
+        state.has_started |= result.is_ok();
+        state.failure = result.err().unwrap_or_default();
         state.has_progressed = false;
         state.stall = Duration::ZERO;
     }
@@ -181,6 +209,8 @@ impl Health {
     /// program is still starting, has made progress, or has no `request_timeout`.
     fn record_stall(&self, request_timeout: Option<Duration>) -> Option<Duration> {
         let mut state = lock(&self.state);
+        state.failure = Unready::Silent;
+
         let has_progressed = std::mem::take(&mut state.has_progressed);
         let limit = match request_timeout {
             Some(limit) if state.has_started && !has_progressed => limit,
@@ -237,17 +267,19 @@ mod tests {
     #[test]
     fn restarts_only_a_hung_program() {
         let health = Health::default();
-        health.record_check(false);
+        health.record_check(Err(Unready::NotListening(80)));
+        assert_eq!(health.readiness(), Err(Unready::NotListening(80)));
         assert!(!hangs(&health, 600, TIMEOUT), "it starts slowly");
+        assert_eq!(health.readiness(), Err(Unready::Silent));
 
-        health.record_check(true);
+        health.record_check(Ok(()));
         assert!(!hangs(&health, 60, TIMEOUT), "it is in a long request");
-        assert!(health.is_unresponsive());
+        assert_eq!(health.readiness(), Err(Unready::Silent));
 
         health.record_progress();
         assert!(!hangs(&health, 60, TIMEOUT), "it sends a long response");
         assert!(!hangs(&health, 600, None), "a move holds its statements");
-        assert!(!health.is_unresponsive());
+        assert_eq!(health.readiness(), Ok(()));
 
         assert!(hangs(&health, 65, TIMEOUT) && !health.is_ready());
         assert!(!hangs(&health, 600, TIMEOUT), "its successor starts slowly");
@@ -257,9 +289,9 @@ mod tests {
     async fn refuses_requests_until_the_program_replies() {
         let health = Health::default();
         assert!(!health.admits(Box::pin(pending())).await);
-        assert!(!health.admits(Box::pin(ready(true))).await);
+        assert!(!health.admits(Box::pin(ready(Ok(())))).await);
 
         health.record_response();
-        assert!(health.admits(Box::pin(ready(true))).await);
+        assert!(health.admits(Box::pin(ready(Ok(())))).await);
     }
 }

@@ -16,6 +16,8 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
+use crate::health::Unready;
+
 /// How long an idle connection to the program is kept. The time is short because an idle connection can occupy one of
 /// the program's workers.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -53,13 +55,19 @@ impl ProgramClient {
     }
 
     /// Sends `GET path` to the program on a new connection, as for a health check or metrics. Returns the response
-    /// whatever its status, or `None` if the program cannot be reached or does not respond validly.
-    pub(crate) async fn get(&self, path: &str) -> Option<Response<Incoming>> {
-        let mut request = Request::get(path).body(Body::empty()).ok()?;
+    /// whatever its status, or an error if the program cannot be reached or does not respond validly.
+    pub(crate) async fn get(&self, path: &str) -> Result<Response<Incoming>, Unready> {
+        let invalid = || Unready::InvalidResponse(path.to_owned());
+        let mut request = Request::get(path)
+            .body(Body::empty())
+            .map_err(|_| invalid())?;
         self.add_host(&mut request);
 
-        let mut sender = self.connect().await.ok()?;
-        sender.send_request(request).await.ok()
+        let mut sender = self
+            .connect()
+            .await
+            .map_err(|_| Unready::NotListening(self.port))?;
+        sender.send_request(request).await.map_err(|_| invalid())
     }
 
     /// Sends a request to the program. Only a `GET` or `HEAD` without a body reuses an idle connection: the program may

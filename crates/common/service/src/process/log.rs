@@ -25,15 +25,22 @@ fn predecessor(path: &Path) -> PathBuf {
     rotated.into()
 }
 
-/// Returns the last six lines of a log file, from at most its last 2 KiB; empty if the file is unreadable.
+/// Returns the last six lines of a log file, and at most 2 KiB; empty if the file is unreadable.
+///
+/// Trace spans are left out. A program exports its last spans when it exits, and they would hide the cause of the exit.
 pub fn tail(path: &Path) -> String {
-    let mut bytes = [0; 2 << 10];
+    let mut bytes = vec![0; 64 << 10];
     let length = File::open(path)
-        .and_then(|file| file.read_at(&mut bytes, file.metadata()?.len().saturating_sub(2 << 10)))
+        .and_then(|file| file.read_at(&mut bytes, file.metadata()?.len().saturating_sub(64 << 10)))
         .unwrap_or(0);
     let text = String::from_utf8_lossy(&bytes[..length]);
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(6)..].join("\n")
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.contains("\"span_kind\":"))
+        .collect();
+
+    let mut tail = lines[lines.len().saturating_sub(6)..].join("\n");
+    tail.split_off(tail.ceil_char_boundary(tail.len().saturating_sub(2 << 10)))
 }
 
 /// Appends to a log that no other process has open. A log above 8 MiB is renamed first.

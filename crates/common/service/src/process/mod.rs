@@ -11,6 +11,7 @@ pub use activity::{children_of, is_stopped};
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
 pub(crate) use handle::{ISOLATION_EXTENSION, WRITTEN_EXTENSION};
 pub use log::{append_log, remove_log, rotate, tail};
-pub(crate) use output::LimitedLog;
-pub use output::OutputRelay;
-pub use supervisor::{HEADER_REPORT, ProcessSupervisor, Status};
+pub use output::{LimitedLog, OutputRelay};
+pub use supervisor::{
+    HEADER_REPORT, HEADER_UNREADY_REASON, ProcessSupervisor, Status, unready_reason,
+};

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::fs::fchown;
 use std::process::Command;
 use std::sync::Mutex;
@@ -98,7 +98,7 @@ fn relay(mut output: &PipeReader, stopped: &PipeReader, mut log: LimitedLog<impl
 }
 
 /// A standard stream of this process, with a rate limit. A write never fails: what the disk refuses is dropped.
-pub(crate) struct LimitedLog<S> {
+pub struct LimitedLog<S> {
     stream: S,
     limit: RateLimit,
     /// The error of the last write to the log, if that write failed. The next successful write starts with a note that
@@ -107,7 +107,8 @@ pub(crate) struct LimitedLog<S> {
 }
 
 impl<S: AsFd> LimitedLog<S> {
-    pub(crate) fn new(stream: S) -> Self {
+    /// Wraps `stream`, with an allowance of its own of 4 MiB in ten seconds.
+    pub fn new(stream: S) -> Self {
         Self {
             stream,
             limit: RateLimit::new(Instant::now()),
@@ -130,9 +131,10 @@ impl<S: AsFd> LimitedLog<S> {
     }
 
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        // The program's output and the supervisor's own messages share one file.
-        static APPENDING: Mutex<()> = Mutex::new(());
-        let _appending = lock(&APPENDING);
+        // The program's output and the supervisor's own messages share one file. The value says whether the program has
+        // left a line incomplete, which must be ended before a message or a span is added.
+        static APPENDING: Mutex<bool> = Mutex::new(false);
+        let mut is_inside_line = lock(&APPENDING);
 
         let open = || self.stream.as_fd().try_clone_to_owned().map(File::from);
         let mut file = open()?;
@@ -144,6 +146,13 @@ impl<S: AsFd> LimitedLog<S> {
                 file.set_len(0)?;
             }
             file = open()?;
+        }
+
+        let descriptor = self.stream.as_fd().as_raw_fd();
+        if descriptor == io::stdout().as_raw_fd() {
+            *is_inside_line = !bytes.ends_with(b"\n");
+        } else if descriptor == io::stderr().as_raw_fd() && std::mem::take(&mut *is_inside_line) {
+            file.write_all(b"\n")?;
         }
 
         file.write_all(bytes)

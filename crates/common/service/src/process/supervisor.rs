@@ -13,6 +13,8 @@ use super::log;
 
 /// The header in which a process can add details to its answer to a readiness probe.
 pub const HEADER_REPORT: &str = "dujiang-report";
+/// The header in which a process says why its readiness probe fails, as a sentence for its user.
+pub const HEADER_UNREADY_REASON: &str = "dujiang-unready-reason";
 
 /// The delay before a supervised process is first restarted. The delay doubles after each early exit, up to
 /// `BACKOFF_MAX`.
@@ -147,6 +149,13 @@ impl StopCheck {
 
         self.found_stopped
     }
+}
+
+/// The reason that a process has given in its response to a readiness probe, cut to 512 characters.
+pub fn unready_reason(response: &reqwest::Response) -> Option<String> {
+    let value = response.headers().get(HEADER_UNREADY_REASON)?;
+    let reason = String::from_utf8_lossy(value.as_bytes());
+    Some(reason.chars().take(512).collect())
 }
 
 impl Worker {
@@ -409,7 +418,8 @@ impl Worker {
                 Ok(response) => (
                     Probe::Answered,
                     false,
-                    format!("{url} returned {}", response.status()),
+                    unready_reason(&response)
+                        .unwrap_or_else(|| format!("{url} returned {}", response.status())),
                 ),
                 Err(error) if error.is_timeout() => {
                     (Probe::TimedOut, false, format!("{url} timed out"))
