@@ -10,6 +10,7 @@ mod error;
 mod exporter;
 mod filter;
 mod follow;
+mod java;
 mod line;
 mod loki;
 mod otlp;

@@ -148,6 +148,14 @@ impl fmt::Display for Line {
     }
 }
 
+/// Whether `word` is a trace ID: 32 lowercase hexadecimal digits, as in a `traceparent` header.
+pub(crate) fn is_trace_id(word: &str) -> bool {
+    word.len() == 32
+        && word
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 /// Formats a field's value as text: a string without quotes, and any other value as JSON.
 pub(crate) fn text_of(value: &Value) -> Cow<'_, str> {
     match value {

@@ -87,13 +87,14 @@ fn to_otlp(span: Span) -> Option<otlp::Span> {
     let status = span
         .status
         .map(|status| attribute("http.response.status_code", IntValue(status.into())));
-    let kind = if status.is_some() {
-        SpanKind::Server
-    } else {
-        SpanKind::Internal
-    };
+    let others = span
+        .attributes
+        .into_iter()
+        .map(|(key, value)| attribute(&key, StringValue(value)));
+    let kind = SpanKind::from_str_name(&format!("SPAN_KIND_{}", span.kind.to_uppercase()))
+        .unwrap_or(SpanKind::Internal);
 
-    let code = if span.status >= Some(500) {
+    let code = if span.error {
         StatusCode::Error
     } else {
         StatusCode::Unset
@@ -106,7 +107,7 @@ fn to_otlp(span: Span) -> Option<otlp::Span> {
         kind: kind.into(),
         start_time_unix_nano: start,
         end_time_unix_nano: start.saturating_add(span.duration_us.saturating_mul(1_000)),
-        attributes: unit.into_iter().chain(status).collect(),
+        attributes: unit.into_iter().chain(status).chain(others).collect(),
         status: Some(Status {
             code: code.into(),
             ..Default::default()
@@ -129,6 +130,24 @@ mod tests {
 
     use super::*;
     use crate::testing::{line, span};
+
+    #[test]
+    fn exports_the_kind_status_and_attributes_of_a_program() {
+        let mut query = span();
+        let fields = [
+            ("span_kind", "client"),
+            ("span_status", "error"),
+            ("db.query.text", "SELECT ?"),
+        ];
+        query
+            .fields
+            .extend(fields.map(|(name, value)| (name.to_owned(), value.into())));
+
+        let request = export(&[query]).unwrap();
+        let span = &request["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
+        assert_eq!([&span["kind"], &span["status"]["code"]], [3, 2]);
+        assert!(span["attributes"].to_string().contains("SELECT ?"));
+    }
 
     #[test]
     fn exports_only_spans() {

@@ -1,5 +1,5 @@
-//! Parses log files: JSON lines (platform processes, access logs, etcd), PostgreSQL's text format, and plain
-//! text.
+//! Parses log files: JSON lines (platform processes, access logs, etcd, Logstash and ECS), the text formats of
+//! PostgreSQL and of Java programs, and plain text.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,8 @@ use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use crate::line::{Level, Line};
+use crate::java::{self, Header};
+use crate::line::{Level, Line, is_trace_id};
 
 /// The maximum length of a log line. A longer line is truncated.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -81,32 +82,86 @@ impl Origin {
 /// timestamp gets the previous line's time, or `now` if it is the first line.
 pub(crate) fn read(origin: &Origin, text: &str, now: Timestamp) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
-    for text in text.lines().filter(|text| !text.trim().is_empty()) {
-        let text = truncate(text);
-        if let Some(line) = json(origin, text) {
+    // The index of the Java record that the next line may continue, and that record's last line. A JSON line does not end
+    // the record, because the sidecar can write a span at any moment.
+    let mut open: Option<(usize, &str)> = None;
+    let is_application = origin.instance.is_some();
+
+    for whole in text.lines().filter(|text| !text.trim().is_empty()) {
+        let text = truncate(whole);
+        if let Some(line) = json(origin, text).or_else(|| oversized_json(origin, whole)) {
             lines.push(line);
         } else if let Some(entry) = Postgres::read(text) {
             entry.add_to(&mut lines, origin);
-        } else if let Some(rest) = text.strip_prefix('\t')
+        } else if is_application && let Some(line) = java_record(origin, text, now) {
+            open = Some((lines.len(), text));
+            lines.push(line);
+        } else if let Some((index, previous)) = open
+            && (text.starts_with('\t') || java::continues(lines[index].level, previous, text))
+            && append(&mut lines[index], text)
+        {
+            open = Some((index, text));
+        } else if open.is_none()
+            && let Some(rest) = text.strip_prefix('\t')
             && let Some(last) = lines.last_mut()
         {
             // Continuation line of a PostgreSQL message.
-            if last.message.len() + rest.len() < LINE_BYTES_MAX {
-                last.message.push('\n');
-                last.message.push_str(rest);
-            }
+            append(last, rest);
         } else {
             let time = lines.last().map_or(now, |last| last.time);
-            let level = if text.contains(" panicked at ") {
+            let is_java_failure = is_application && java::is_failure(text);
+            let level = if is_java_failure || text.contains(" panicked at ") {
                 Level::Error
             } else {
                 Level::Info
             };
+
+            open = is_java_failure.then_some((lines.len(), text));
             lines.push(origin.line(time, level, text.to_owned()));
         }
     }
 
     lines
+}
+
+/// Adds a line of text to a record's message. Returns false if the message would become too long.
+fn append(line: &mut Line, text: &str) -> bool {
+    let fits = line.message.len() + text.len() < LINE_BYTES_MAX;
+    if fits {
+        line.message.push('\n');
+        line.message.push_str(text);
+    }
+    fits
+}
+
+/// Reads the first line of a Java program's record.
+fn java_record(origin: &Origin, text: &str, now: Timestamp) -> Option<Line> {
+    let text = java::without_colors(text);
+    let header = Header::read(&text)?;
+
+    let mut line = origin.line(
+        header.time.unwrap_or(now),
+        header.level,
+        header.message.to_owned(),
+    );
+    line.trace = header.trace.map(str::to_owned);
+    for (name, value) in header.fields {
+        line.fields.insert(name.to_owned(), value.into());
+    }
+    Some(line)
+}
+
+/// Reads an application's JSON line that is too long to store, usually because of a stack trace. Keeps the time, the
+/// level, the trace ID and the beginning of the message.
+fn oversized_json(origin: &Origin, text: &str) -> Option<Line> {
+    if origin.instance.is_none() || !(LINE_BYTES_MAX..=4 * LINE_BYTES_MAX).contains(&text.len()) {
+        return None;
+    }
+
+    let whole = json(origin, text)?;
+    let mut line = origin.line(whole.time, whole.level, truncate(&whole.message).to_owned());
+    line.trace = whole.trace.filter(|trace| is_trace_id(trace));
+    Some(line)
 }
 
 /// Formats a JSON log line for humans. Other text is returned unchanged.
@@ -148,6 +203,17 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
         }
     }
 
+    // The Elastic Common Schema allows both `"log.level"` and `"log": {"level"}`.
+    if fields.contains_key("@timestamp") {
+        for group in ["log", "error", "trace"] {
+            if let Some(Value::Object(members)) = fields.get_mut(group) {
+                let members = std::mem::take(members).into_iter();
+                fields.remove(group);
+                fields.extend(members.map(|(name, value)| (format!("{group}.{name}"), value)));
+            }
+        }
+    }
+
     let mut take = |names: &[&str]| {
         let name = names
             .iter()
@@ -156,10 +222,13 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
             .remove(*name)
             .and_then(|value| value.as_str().map(str::to_owned))
     };
-    let time = take(&["timestamp", "at", "ts"])?.parse().ok()?;
-    let level = take(&["level"]).map(|level| level_of(&level));
+    let time = take(&["timestamp", "at", "ts", "@timestamp"])?
+        .parse()
+        .ok()?;
+    let level = take(&["level", "log.level"]).map(|level| level_of(&level));
     let message = take(&["message", "msg"]);
-    let trace = take(&["trace"]);
+    let trace = take(&["trace", "trace_id", "traceId", "trace.id"]);
+    let stack_trace = take(&["stack_trace", "error.stack_trace"]);
     let unit = take(&["unit"]);
 
     fields.retain(|_, value| !value.is_null());
@@ -168,6 +237,9 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
     let level = level.unwrap_or(if failed { Level::Warn } else { Level::Info });
     let mut line = origin.line(time, level, message.unwrap_or_else(|| request(&fields)));
     line.trace = trace;
+    if let Some(stack_trace) = stack_trace {
+        line.message = format!("{}\n{}", line.message, stack_trace.trim_end());
+    }
 
     match unit.map(UnitId::new) {
         // A tenant chooses text in its database's log, which must not appear as another unit's.
@@ -190,14 +262,6 @@ fn request(fields: &Map<String, Value>) -> String {
         .filter_map(|name| fields.get(name));
     let parts: Vec<_> = parts.map(crate::line::text_of).collect();
     parts.join(" ")
-}
-
-/// Whether `word` is a trace ID: 32 lowercase hexadecimal digits, as in a `traceparent` header.
-fn is_trace(word: &str) -> bool {
-    word.len() == 32
-        && word
-            .bytes()
-            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// A PostgreSQL line with the agent's `log_line_prefix`: `%m [%p] %e %q%a %u@%d `.
@@ -226,7 +290,9 @@ impl<'t> Postgres<'t> {
             .then_some(())?;
 
         // The SDK prefixes `application_name` with the trace ID of a sampled request.
-        let named = session.split_once(' ').filter(|(first, _)| is_trace(first));
+        let named = session
+            .split_once(' ')
+            .filter(|(first, _)| is_trace_id(first));
         let (trace, session) = named.map_or((None, session), |(trace, rest)| (Some(trace), rest));
         Some(Self {
             time,
@@ -451,10 +517,114 @@ mod tests {
         assert_eq!(long.message.len(), LINE_BYTES_MAX);
     }
 
+    const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    const STACK_TRACE: &str = "java.lang.IllegalStateException: no funds\n### Error updating database\n\
+        \tat com.example.Transfers.send(Transfers.java:31)\n\
+        Caused by: org.postgresql.util.PSQLException: ERROR: duplicate key\n  Detail: Key (id)=(1) exists.\n\
+        \t... 12 common frames omitted";
+
+    #[test]
+    fn spring_boot_error_is_one_record_in_every_format() {
+        let time = "2026-12-18T19:20:00.123+08:00";
+        let texts = [
+            format!("{time} ERROR 7 --- [shop] [  exec-1] {TRACE} c.e.Transfers   : 转账失败\n\n{STACK_TRACE}\n"),
+            format!("{time} \x1b[31mERROR\x1b[0;39m 7 --- [exec-1] [{TRACE}-00f067aa0ba902b7] c.e.Transfers : 转账失败\n{STACK_TRACE}"),
+            json!({"@timestamp": time, "message": "转账失败", "level": "ERROR", "trace_id": TRACE, "stack_trace": STACK_TRACE}).to_string(),
+            json!({"@timestamp": time, "message": "转账失败", "log.level": "ERROR", "traceId": TRACE, "error.stack_trace": STACK_TRACE}).to_string(),
+            json!({"@timestamp": time, "message": "转账失败", "log": {"level": "ERROR"}, "trace": {"id": TRACE}, "error": {"stack_trace": STACK_TRACE}}).to_string(),
+        ];
+
+        for text in &texts {
+            let line = read_one("shop-0", text);
+            assert_eq!(line.message, format!("转账失败\n{STACK_TRACE}"));
+            assert_eq!(
+                (line.level, line.trace.as_deref()),
+                (Level::Error, Some(TRACE)),
+                "{text}"
+            );
+            assert_eq!(line.time.to_string(), "2026-12-18T11:20:00.123Z");
+        }
+        for text in &texts[..2] {
+            let fields = read_one("shop-0", text).fields;
+            assert_eq!(
+                [&fields["thread"], &fields["logger"]],
+                ["exec-1", "c.e.Transfers"]
+            );
+        }
+
+        let long =
+            json!({"@timestamp": time, "level": "ERROR", "stack_trace": "x".repeat(100_000)});
+        let line = read_one("shop-0", &long.to_string());
+        assert_eq!(
+            (line.level, line.message.len()),
+            (Level::Error, LINE_BYTES_MAX)
+        );
+    }
+
+    #[test]
+    fn reads_the_level_of_common_java_patterns() {
+        let cases = [
+            (
+                "19:20:00.123 [main] ERROR c.e.Shop - [run,31] - failed",
+                Level::Error,
+            ),
+            (
+                "2026-12-18 19:20:00.123  WARN 7 --- [main] c.e.Shop : slow",
+                Level::Warn,
+            ),
+            (
+                "[2026-12-18 19:20:00,123] [DEBUG] c.e.Shop: ERROR",
+                Level::Debug,
+            ),
+            (
+                "18-Dec-2026 19:20:00.123 SEVERE [main] failed",
+                Level::Error,
+            ),
+            (
+                "Exception in thread \"main\" java.lang.OutOfMemoryError",
+                Level::Error,
+            ),
+            (
+                "Terminating due to java.lang.OutOfMemoryError: Metaspace",
+                Level::Error,
+            ),
+            ("feign.FeignException$NotFound: [404]", Level::Error),
+            ("no ERROR since 19:20:00", Level::Info),
+        ];
+
+        for (text, level) in cases {
+            let line = read_one("shop-0", &format!("{text}\n\tat a.B.c(B.java:1)"));
+            assert_eq!(
+                (line.level, line.time),
+                (level, Timestamp::UNIX_EPOCH),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn java_record_ends_before_unrelated_output() {
+        let span = r#"{"timestamp":"2026-12-18T19:20:00Z","level":"DEBUG","message":"span"}"#;
+        let text = format!(
+            "19:20:00 ERROR failed\n{span}\n{STACK_TRACE}\nprinted\n19:20:01 INFO ready\nprinted\n\
+             19:20:02 WARN slow\nException in thread \"main\" {STACK_TRACE}"
+        );
+
+        let origin = Origin::new(&"chengdu-1".parse().unwrap(), "shop-0");
+        let records: Vec<String> = read(&origin, &text, Timestamp::UNIX_EPOCH)
+            .iter()
+            .map(|line| format!("{} {}", line.level, line.message.lines().count()))
+            .collect();
+        assert_eq!(
+            records.join(", "),
+            "error 7, debug 1, info 1, info 1, info 1, warn 1, error 6"
+        );
+    }
+
     proptest::proptest! {
         #[test]
         fn arbitrary_input_never_panics(text in "\\PC*") {
-            read(&Origin::new(&"chengdu-1".parse().unwrap(), "x"), &text, Timestamp::UNIX_EPOCH);
+            read(&Origin::new(&"chengdu-1".parse().unwrap(), "x-0"), &text, Timestamp::UNIX_EPOCH);
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Extracts trace spans from the log lines of sampled requests.
 
+use std::collections::BTreeMap;
+
 use dujiang_types::{DcId, UnitId};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::line::Line;
+use crate::line::{Line, text_of};
 
 /// A timed operation within a trace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -30,6 +32,12 @@ pub struct Span {
     pub unit: Option<UnitId>,
     /// The HTTP status of the response, if the span measures the handling of an HTTP request.
     pub status: Option<u16>,
+    /// OpenTelemetry's kind of the span: `server`, `client`, `producer`, `consumer` or `internal`.
+    pub kind: String,
+    /// Whether the operation has failed.
+    pub error: bool,
+    /// The span's OpenTelemetry attributes, such as `db.query.text`. They are the line's fields with a dot in their name.
+    pub attributes: BTreeMap<String, String>,
 }
 
 impl Span {
@@ -44,6 +52,8 @@ impl Span {
         let duration_us = line.fields.get("duration_us")?.as_u64()?;
         let duration = SignedDuration::from_micros(i64::try_from(duration_us).ok()?);
         let status = line.fields.get("status").and_then(Value::as_u64);
+        let default_kind = status.map_or("internal", |_| "server");
+        let attributes = line.fields.iter().filter(|(name, _)| name.contains('.'));
 
         Some(Self {
             trace: line.trace.clone()?,
@@ -56,6 +66,11 @@ impl Span {
             process: line.process.clone(),
             unit: line.unit.clone(),
             status: status.and_then(|status| u16::try_from(status).ok()),
+            kind: text("span_kind").unwrap_or_else(|| default_kind.to_owned()),
+            error: status >= Some(500) || text("span_status").as_deref() == Some("error"),
+            attributes: attributes
+                .map(|(name, value)| (name.clone(), text_of(value).into_owned()))
+                .collect(),
         })
     }
 }

@@ -17,12 +17,22 @@ const LINES: usize = 1_000;
 const SLOWEST: usize = 20;
 /// The width, in characters, of the chart in which `dujiang trace` draws each span of a trace as a bar.
 const WIDTH: u64 = 32;
+/// The OpenTelemetry attributes that the waterfall shows. `db.statement` is the former name of `db.query.text`.
+const DETAILS: [&str; 4] = [
+    "exception.type",
+    "db.query.text",
+    "db.statement",
+    "messaging.system",
+];
+/// The most characters of an attribute that the waterfall shows.
+const DETAIL_WIDTH: usize = 60;
 
 /// Show the trace of a request, or list the slowest traces
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Spans are recorded for a few requests per second, and for every request whose W3C traceparent has the sampled flag.
 Every request has a trace ID; `dujiang logs --trace ID` shows its log lines.
+A program with OpenTelemetry adds its own spans, such as SQL statements. `-o json` shows all their attributes.
 
 Examples:
   dujiang trace                                   the slowest requests of the last 15 minutes
@@ -53,6 +63,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
 
     let lines = lines(context, &[("trace", trace)])?;
+    if lines.len() >= LINES {
+        eprintln!(
+            "warning: only the last {LINES} log lines of the trace were read, so spans may be missing"
+        );
+    }
+
     let spans = depth_first(lines.iter().filter_map(Span::from_line).collect());
     if args.output == Format::Json {
         return output::json(&spans.iter().map(|(_, span)| span).collect::<Vec<_>>());
@@ -126,7 +142,11 @@ fn depth_first(mut spans: Vec<Span>) -> Vec<(usize, Span)> {
     let mut stack: Vec<(usize, Span)> = roots.into_iter().rev().map(|span| (0, span)).collect();
     let mut ordered = Vec::with_capacity(spans.len());
 
-    while let Some((depth, span)) = stack.pop() {
+    // A program can report spans whose parents form a cycle. Such spans have no root, but must not be hidden.
+    while let Some((depth, span)) = stack
+        .pop()
+        .or_else(|| (!rest.is_empty()).then(|| (0, rest.remove(0))))
+    {
         let (children, others) = rest
             .into_iter()
             .partition(|other| other.parent.as_ref() == Some(&span.id));
@@ -169,11 +189,32 @@ fn render(spans: &[(usize, Span)], paint: Paint) -> String {
             format_micros(span.duration_us).into(),
             bar(offset, span.duration_us, total).into(),
             format!("{}/{}", span.dc, span.process).into(),
-            format!("{}{}{unit}", "  ".repeat(*depth), span.name).into(),
+            format!(
+                "{}{}{unit}{}",
+                "  ".repeat(*depth),
+                span.name,
+                details(span)
+            )
+            .into(),
         ]);
     }
 
     table.render(paint)
+}
+
+/// What follows a span's name: whether the span has failed, and the start of its exception, SQL statement or message broker.
+fn details(span: &Span) -> String {
+    let failure = span.error.then(|| "  [error]".to_owned());
+    let values = DETAILS.iter().filter_map(|key| span.attributes.get(*key));
+    let values = values.map(|value| {
+        let line = value.split_whitespace().collect::<Vec<_>>().join(" ");
+        match line.char_indices().nth(DETAIL_WIDTH) {
+            Some((end, _)) => format!("  {}…", &line[..end]),
+            None => format!("  {line}"),
+        }
+    });
+
+    failure.into_iter().chain(values).collect()
 }
 
 fn format_micros(micros: u64) -> String {
@@ -206,7 +247,22 @@ mod tests {
             process: "shop".to_owned(),
             unit: None,
             status: None,
+            kind: "internal".to_owned(),
+            error: false,
+            attributes: [].into(),
         }
+    }
+
+    #[test]
+    fn shows_spans_whose_parents_form_a_cycle() {
+        let mut query = span("query", Some("request"), 5, 1);
+        query.error = true;
+        query.attributes = [("db.query.text".to_owned(), "SELECT\n  ?".to_owned())].into();
+
+        let ordered = depth_first(vec![query, span("request", Some("query"), 0, 9)]);
+        let text = render(&ordered, Paint::none());
+        assert!(text.contains("shop  request"), "{text}");
+        assert!(text.contains("shop    query  [error]  SELECT ?"), "{text}");
     }
 
     #[test]
