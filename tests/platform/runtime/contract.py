@@ -14,6 +14,7 @@ import grpc
 
 import applications
 import cluster
+import otlp
 from applications import echo, intruder, job_runs, outbox_insert, pending_messages, rates, receipts, shop, site, stock
 from clients import REQUEST_TIMEOUT, Client, Load
 from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_INVALID, EXIT_REJECTED, FAR, HOME, IMAGE, NEAR
@@ -96,6 +97,11 @@ class Contract(RuntimeTestCase):
         self.assertIn("pyhton3", output)
         self.assertRegex(output, "(?i)no such file|not found")
 
+    def test_failed_readiness_check_shows_cause(self):
+        server = ["/usr/bin/python3", "-m", "http.server", "--bind", "127.0.0.1"]
+        for port, cause in [("0", "nothing listens on 127.0.0.1:"), ("$(PORT)", "the probe /health returned 404")]:
+            self.assertIn(cause, self.failed_rollout(command=[*server, port], start_timeout_s=30 if IMAGE else 15))
+
     def test_missing_image_shows_cause(self):
         output = self.failed_rollout(EXIT_FAILED if IMAGE else EXIT_INVALID, image="registry.invalid/missing:1")
         self.assertRegex(output, "(?i)ErrImage|ImagePull|pull.*image" if IMAGE else "has no Kubernetes cluster")
@@ -127,6 +133,27 @@ class Contract(RuntimeTestCase):
             self.assertEqual(application.describe()["env"]["OTEL_SERVICE_NAME"], application.id)
         for host in ["unowned.localhost", host_address(HOME)]:
             self.assertNotIn("OTEL_SERVICE_NAME", attacker.request("/", headers={"Host": host}).body, host)
+
+    def test_spans_and_metrics_belong_to_their_sender(self):
+        application = intruder()
+        trace = os.urandom(16).hex()
+        response = application.request("/", headers={"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
+        traceparent = json.loads(response.body)["headers"]["traceparent"]
+
+        span = otlp.span(traceparent, "SELECT orders", {"db.query.text": "SELECT ?", "process": "gateway"})
+        application.invoke("export", signal_name="traces", request=otlp.request("gateway", span).hex())
+        gateway, query = wait_for("both spans", lambda: json.loads(dujiang("trace", trace, "-o", "json")), lambda spans: len(spans) == 2)
+        self.assertEqual((query["process"], query["parent"]), (application.id, gateway["id"]))
+        self.assertEqual(query["attributes"]["db.query.text"], "SELECT ?")
+        self.assertNotIn("SELECT orders", dujiang("app", "logs", application.name))
+
+        labels = {"process": "gateway", "dujiang_owner": "forged", "run": trace}
+        gauges = [otlp.gauge(name, 7, labels) for name in ["queue.length", "up", "dujiang.gateway.calls"]]
+        exported = application.invoke("export", signal_name="metrics", request=otlp.request("gateway", *gauges).hex())
+        self.assertIn("reserved_name", exported["body"])
+        [series] = wait_for("the series", lambda: json.loads(dujiang("query", f'{{run="{trace}"}}', "-o", "json"))["data"]["result"])
+        self.assertEqual((series["metric"]["__name__"], series["metric"]["process"]), ("queue_length", application.id))
+        self.assertNotEqual(series["metric"]["dujiang_owner"], "forged")
 
     def test_hostile_application_and_files(self):
         victim, attacker, secret = shop(), intruder(), unique("secret")
@@ -203,16 +230,41 @@ class Contract(RuntimeTestCase):
         self.assertEqual(victim.cache(f"GET {key}"), "private")
 
     def test_hostile_application_cannot_call_undeclared_service(self):
-        victim, attacker, _, _ = shop(), intruder(), stock(), rates()
-        declared = attacker.describe()["env"]["SERVICE_STOCK_URL"]
-        wait_for("the declared service", lambda: attacker.call(url=declared, path="/").json())
-        # A service of another environment is not even resolved without a subscription.
+        attacker, _, _, _ = intruder(), shop(), stock(), rates()
+        wait_for("the declared service", lambda: attacker.call(service="stock", path="/").json())
+
+        # Only the port selects the callee.
         for callee in ["shop", "rates", rates().id, "bank"]:
             with self.subTest(callee):
-                expected = FORBIDDEN if callee == "shop" else (404, "route.unknown")
-                self.assertEqual(attacker.call(url=declared.removesuffix("stock") + callee, path="/").problem(), expected)
-        borrowed = victim.describe()["env"]["SERVICE_STOCK_URL"].replace(token_of(victim), "guess")
-        self.assertIn(attacker.call(url=borrowed, path="/").status, [401, 403])
+                seen = attacker.call(service="stock", path=f"/{callee}/", headers={"x-call-as": callee}).json()
+                self.assertEqual(seen["env"]["OTEL_SERVICE_NAME"], stock().id)
+
+        # Declaring an application of another environment grants nothing.
+        self.assertEqual(attacker.call(service="rates", path="/").problem(), (404, "route.unknown"))
+
+    def test_service_variables_contain_no_secret(self):
+        self.assertRegex(shop().describe()["env"]["SERVICE_STOCK_URL"], r"^http://127\.0\.0\.1:\d+$")
+
+    @unittest.skipUnless(IS_ISOLATED, "Nacos needs a network namespace")
+    def test_nacos_client_sees_only_its_callees_and_documents(self):
+        caller, _, _, _ = intruder(), shop(), stock(), rates()
+
+        def addresses(service):
+            response = caller.invoke("nacos", kind="ServiceQueryRequest", fields={"serviceName": service, "groupName": "DEFAULT_GROUP"})
+            return [f"{host['ip']}:{host['port']}" for host in response["serviceInfo"]["hosts"]]
+
+        def document(application):
+            return application.invoke("nacos", kind="ConfigQueryRequest", fields={"dataId": "own.yaml", "group": "DEFAULT_GROUP"})
+
+        self.assertEqual(wait_for("stock", lambda: addresses("stock")), [caller.describe()["env"]["SERVICE_STOCK_ADDRESS"]])
+        self.assertEqual([addresses(service) for service in ["shop", "rates", "bank"]], [[], [], []])
+        self.assertEqual(caller.invoke("nacos", kind="LockOperationRequest", fields={})["errorCode"], 302)
+
+        file = stock().directory / "own.yaml"
+        file.write_text(f"greeting: {unique('hello')}\n")
+        dujiang("config", "document", "set", "stock", file)
+        wait_for("the document", lambda: document(stock()).get("content"), lambda seen: seen == file.read_text())
+        self.assertEqual(document(caller)["errorCode"], 300)
 
     # Services, settings, outbox and jobs
 

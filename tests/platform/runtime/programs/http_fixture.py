@@ -112,6 +112,13 @@ class Actions:
         print(line, flush=True)
         return {}
 
+    def export(self, signal_name, request):
+        """Sends a hexadecimal OTLP request to the endpoint that an OpenTelemetry SDK would use."""
+        headers = dict(pair.split("=") for pair in os.environ.get("OTEL_EXPORTER_OTLP_HEADERS", "").split())
+        headers["Content-Type"] = "application/x-protobuf"
+        url = f"{os.environ['OTEL_EXPORTER_OTLP_ENDPOINT']}/v1/{signal_name}"
+        return call_service(url, "POST", bytes.fromhex(request), headers)
+
     def sql(self, statements, session=None, url=None):
         """Returns the rows of the last statement. A named session stays open and never reconnects."""
         connection = sql_sessions.get(session)
@@ -170,15 +177,28 @@ class Actions:
 
     def call(self, url=None, service=None, path="", body=None):
         headers = {name: value for name, value in self.request.headers.items() if name.lower() == "traceparent"}
+        if callee := self.request.headers["x-call-as"]:
+            headers.update({"Host": callee, "dujiang-service": callee})
         return call_service((url or os.environ[f"SERVICE_{service.upper()}_URL"]) + path, "GET" if body is None else "POST", body, headers)
 
     def grpc(self, service, message, metadata):
         import grpc  # Only this action pays for its memory.
 
-        address, authority = (os.environ[f"SERVICE_{service.upper()}_{name}"] for name in ("ADDRESS", "AUTHORITY"))
-        with grpc.insecure_channel(address, [("grpc.default_authority", authority)]) as channel:
+        with grpc.insecure_channel(os.environ[f"SERVICE_{service.upper()}_ADDRESS"]) as channel:
             response, call = channel.unary_unary("/suite.Echo/Unary").with_call(message.encode(), 30, list(metadata.items()))
         return {"response": response.decode(), **dict(call.trailing_metadata())}
+
+    def nacos(self, kind, fields):
+        """Sends one short request to Nacos, and returns the JSON at the end of the response."""
+        import grpc
+
+        def field(number, value):
+            return bytes([number << 3 | 2, len(value)]) + value
+
+        payload = field(2, field(3, kind.encode())) + field(3, field(2, json.dumps(fields).encode()))
+        with grpc.insecure_channel("127.0.0.1:9848") as channel:
+            response = channel.unary_unary("/Request/request")(payload, 30)
+        return json.loads(response[response.index(b'{"') :])
 
     def job(self):
         with connect() as connection:
