@@ -1,7 +1,8 @@
 /** Tests the aggregation of calls and the layout of the service map. */
 import { expect, test } from 'vitest';
 import type { Subscription } from '../src/api/generated';
-import { type Calls, listConsumers, toCalls } from '../src/model/calls';
+import { type Calls, errorRatio, listConsumers, toCalls } from '../src/model/calls';
+import { dependencyOf, toDependencyCalls } from '../src/model/dependencies';
 import { BOX, layoutServiceMap } from '../src/model/service-map';
 import { testResource } from './fixtures';
 
@@ -16,6 +17,30 @@ test('counts only 5xx responses as errors', () => {
   });
   const result = [sample('2xx', 6), sample('4xx', 3), sample('5xx', 1)];
   expect(toCalls({ result })).toEqual([{ ...calls('a', 'b'), requests: 10, errors: 1 }]);
+});
+
+test('joins producers and consumers by topic, but only within an environment', () => {
+  const sample = (process: string, count: string, labels: object, value: number) => ({
+    metric: { process, count, ...labels },
+    value: [0, String(value)] as [number, string],
+  });
+  const database = { db_system_name: 'postgresql', db_namespace: 'stock' };
+  const edges = toDependencyCalls({
+    result: [
+      sample('orders', 'sent', { topic: 'order.paid' }, 5),
+      sample('stock', 'consumed', { topic: 'order_paid' }, 4),
+      sample('other--abcdefghijkl', 'sent', { topic: 'order.paid' }, 3),
+      sample('orders', 'statements', database, 8),
+      sample('orders', 'failed_statements', database, 2),
+    ],
+  });
+  const edge = (count: number) => edges.find(({ requests }) => requests === count)!;
+
+  expect(dependencyOf(edge(4).caller)).toEqual({ kind: 'topic', system: 'kafka', name: 'order.paid' });
+  expect(edge(5).service).toBe(edge(4).caller);
+  expect(edge(3).service).not.toBe(edge(4).caller);
+  expect(edge(8).service).not.toBe('stock');
+  expect([8, 5, 4].map(edge).map(errorRatio)).toEqual([0.25, 0, null]);
 });
 
 test('lists idle subscribers and callers without a subscription', () => {

@@ -23,3 +23,16 @@ test('orders spans by parent and start time', () => {
   ]);
   expect(buildTrace([])).toEqual([]);
 });
+
+test('shows each span once despite duplicate IDs and cycles', () => {
+  const spans = buildTrace([
+    line('001', 'request', { span_id: 'a', parent_id: 'b', duration_us: 900 }),
+    line('001', 'query', { span_id: 'b', parent_id: 'a', duration_us: 500, span_status: 'error', 'db.query.text': 'SELECT ?' }),
+    line('001', 'copy', { span_id: 'a', parent_id: 'a', duration_us: 100 }),
+  ]);
+  expect(spans.map(({ name, failed, details }) => [name, failed, details])).toEqual([
+    ['request', false, []],
+    ['query', true, ['SELECT ?']],
+    ['copy', false, []],
+  ]);
+});

@@ -16,15 +16,20 @@ export interface Calls {
   /** Empty outside subscriptions. */
   api: string;
   requests: number;
-  /** Responses with a 5xx status. */
+  /** Responses with a 5xx status, or failed operations; `NaN` if unknown. */
   errors: number;
 }
 
 export function callsQuery(labels: Labels, windowMs: number, by = 'caller, service, api'): string {
-  const [series, window] = [`dujiang_gateway_calls_total${labelSelector(labels)}`, `${windowMs / 1_000}s`];
+  return increaseQuery(`dujiang_gateway_calls_total${labelSelector(labels)}`, windowMs, `${by}, status`);
+}
+
+/** How much the counters `series` have grown within a window, summed by the labels `by`. */
+export function increaseQuery(series: string, windowMs: number, by: string): string {
+  const window = `${windowMs / 1_000}s`;
   // `increase` misses the requests that created a series, which may be all requests of an infrequent caller.
   const created = `last_over_time(${series}[${window}]) unless ${series} offset ${window}`;
-  return `sum by (${by}, status) (increase(${series}[${window}]) > 0 or (${created})) > 0`;
+  return `sum by (${by}) (increase(${series}[${window}]) > 0 or (${created})) > 0`;
 }
 
 /** Sums the status classes of a `callsQuery`, ordered by caller, service and API. */
@@ -42,7 +47,7 @@ export function toCalls({ result }: Vector): Calls[] {
 }
 
 export const requestRate = ({ requests }: Calls) => requests / (RATE_WINDOW_MS / 1_000);
-export const errorRatio = ({ requests, errors }: Calls) => errors / requests;
+export const errorRatio = ({ requests, errors }: Calls) => (Number.isNaN(errors) ? null : errors / requests);
 
 export interface Consumer {
   caller: string;

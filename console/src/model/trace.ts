@@ -14,7 +14,13 @@ export interface Span {
   duration: number;
   /** Number of ancestors. */
   depth: number;
+  failed: boolean;
+  /** The exception, the SQL statement and the message broker, if the span has them. */
+  details: string[];
 }
+
+/** OpenTelemetry attributes. `db.statement` is the former name of `db.query.text`. */
+const DETAILS = ['exception.type', 'db.query.text', 'db.statement', 'messaging.system'];
 
 /** Parses a timestamp to microseconds; `Date` has only milliseconds. */
 function micros(iso: string): number {
@@ -36,6 +42,8 @@ function spanOf({ time, message, process, dc, unit, fields }: LogLine): Span | n
     start,
     duration,
     depth: 0,
+    failed: fields['span_status'] === 'error' || Number(fields['status']) >= 500,
+    details: DETAILS.map((name) => fields[name]).filter((value) => typeof value === 'string'),
   };
 }
 
@@ -46,10 +54,14 @@ export function buildTrace(lines: LogLine[]): Span[] {
   const ids = new Set(spans.map(({ id }) => id));
   spans.sort((a, b) => a.start - b.start || b.duration - a.duration);
   // A span whose parent was not recorded is a root.
-  const parentOf = ({ parent }: Span) => (parent !== null && ids.has(parent) ? parent : null);
-  const visit = (parent: string | null, depth: number): Span[] => {
-    const children = spans.filter((span) => parentOf(span) === parent);
-    return children.flatMap((span) => [{ ...span, start: span.start - origin, depth }, ...visit(span.id, depth + 1)]);
+  const roots = spans.filter(({ parent }) => parent === null || !ids.has(parent));
+
+  // A program can report duplicate IDs, or parents that form a cycle. Every span still appears exactly once.
+  const unvisited = new Set(spans);
+  const visit = (span: Span, depth: number): Span[] => {
+    if (!unvisited.delete(span)) return [];
+    const children = spans.filter(({ parent }) => parent === span.id);
+    return [{ ...span, start: span.start - origin, depth }, ...children.flatMap((child) => visit(child, depth + 1))];
   };
-  return visit(null, 0);
+  return [...roots, ...spans].flatMap((span) => visit(span, 0));
 }

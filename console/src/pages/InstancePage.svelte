@@ -1,6 +1,7 @@
 <!-- One application instance: readiness, metrics, lifecycle events and logs. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
+  import JvmPanels from '../components/telemetry/JvmPanels.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import Loading from '../components/ui/Loading.svelte';
@@ -39,6 +40,7 @@
   {#key hasSidecar}
     {#if report}<MetricPanels panels={panelsOf.instance(application, dc, process, report.address, hasSidecar)} />{/if}
   {/key}
+  {#if report}<JvmPanels labels={{ process: application, dc, instance: report.address }} />{/if}
   <RecentLogs title={t().operations.events} query={`process=agent "${process}"`} {dc} />
   <RecentLogs query="instance={process}" {dc} />
 {:else if live.status}

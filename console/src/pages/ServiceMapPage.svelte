@@ -1,4 +1,4 @@
-<!-- The calls between applications that the gateways have observed, as a graph and as a table. -->
+<!-- The calls between applications that the gateways have observed, and the use of databases and topics, as a graph and as a table. -->
 <script lang="ts">
   import { Query } from '../api/request.svelte';
   import { SCRAPE_INTERVAL_MS, instantQuery } from '../api/telemetry';
@@ -11,12 +11,21 @@
   import Table from '../components/ui/Table.svelte';
   import { formatMetric, formatRate, t } from '../i18n/index.svelte';
   import { type Calls, RATE_WINDOW_MS, callsQuery, errorRatio, requestRate, toCalls } from '../model/calls';
+  import { DEPENDENCIES_QUERY, toDependencyCalls } from '../model/dependencies';
 
   const query = new Query<Calls[]>();
   const text = $derived(t().services);
   const columns = $derived([text.caller, text.service, { numeric: t().fields.rate }, { numeric: t().panels.errors }]);
 
-  $effect(() => query.poll(SCRAPE_INTERVAL_MS, async () => toCalls(await instantQuery(callsQuery({}, RATE_WINDOW_MS, 'caller, service')))));
+  async function load() {
+    const [calls, dependencies] = await Promise.all([
+      instantQuery(callsQuery({}, RATE_WINDOW_MS, 'caller, service')),
+      instantQuery(DEPENDENCIES_QUERY),
+    ]);
+    return [...toCalls(calls), ...toDependencyCalls(dependencies)];
+  }
+
+  $effect(() => query.poll(SCRAPE_INTERVAL_MS, load));
 </script>
 
 <h1>{t().nav.servicemap}</h1>

@@ -1,8 +1,9 @@
-<!-- Draws callers and services, with the request rate and error ratio on each edge. -->
+<!-- Draws callers, services, databases and topics, with the request rate and error ratio on each edge. -->
 <script lang="ts">
   import { live } from '../../api/live.svelte';
   import { formatMetric, formatRate, t } from '../../i18n/index.svelte';
   import { ANONYMOUS_CALLER, type Calls, errorRatio, requestRate } from '../../model/calls';
+  import { dependencyOf } from '../../model/dependencies';
   import { pathTo } from '../../model/routes';
   import { withNames } from '../../model/scope';
   import { BOX, type Point, layoutServiceMap } from '../../model/service-map';
@@ -16,6 +17,7 @@
   const id = $props.id();
   const { width, height, nodes, edges } = $derived(layoutServiceMap(calls));
   const transform = ({ x, y }: Point) => `translate(${x + BOX.width / 2} ${y})`;
+  const shorten = (text: string) => (text.length > NAME_LENGTH_MAX ? `${text.slice(0, NAME_LENGTH_MAX - 1)}…` : text);
   const box = { ...BOX, x: -BOX.width / 2, y: -BOX.height / 2 };
 </script>
 
@@ -29,17 +31,26 @@
         <g transform={transform(label)}>
           <rect {...box} x={box.x + 12} width={box.width - 24} />
           <text dy="-0.2em">{formatRate(requestRate(calls))}</text>
-          <text dy="1.1em" class="errors">{t().services.errors(formatMetric(errorRatio(calls), 'ratio'))}</text>
+          {#if errorRatio(calls) !== null}
+            <text dy="1.1em" class="errors">{t().services.errors(formatMetric(errorRatio(calls), 'ratio'))}</text>
+          {/if}
         </g>
       </g>
     {/each}
     {#each nodes as { name, ...point } (name)}
       {@const label = name === ANONYMOUS_CALLER ? t().services.anonymous : withNames(name)}
+      {@const dependency = dependencyOf(name)}
       <g class="node" transform={transform(point)}>
-        <a href={Object.hasOwn(live.applications, name) ? pathTo('applications', name) : undefined}>
-          <rect {...box} rx="4" />
-          <text dy="0.35em">{label.length > NAME_LENGTH_MAX ? `${label.slice(0, NAME_LENGTH_MAX - 1)}…` : label}</text>
-        </a>
+        {#if dependency}
+          <rect {...box} rx={dependency.kind === 'database' ? 12 : 0} />
+          <text dy="-0.15em" translate="no">{shorten(dependency.name || dependency.system)}</text>
+          <text dy="1.2em" class="kind">{t().services.dependencies[dependency.kind]} · {shorten(dependency.system)}</text>
+        {:else}
+          <a href={Object.hasOwn(live.applications, name) ? pathTo('applications', name) : undefined}>
+            <rect {...box} rx="4" />
+            <text dy="0.35em">{shorten(label)}</text>
+          </a>
+        {/if}
       </g>
     {/each}
   </svg>
@@ -70,6 +81,10 @@
   }
   .edge rect {
     fill: var(--surface);
+  }
+  .kind {
+    fill: var(--muted);
+    font-size: 10px;
   }
   .errors {
     fill: var(--muted);

@@ -40,7 +40,9 @@
   /** Loads the next non-empty page. A search that reaches its time limit can return an empty one. */
   const load = (before = '') =>
     results.load(async (isCurrent) => {
-      const bounds = { from: range.from, to: range.last === null ? range.to : undefined, limit: PAGE_SIZE, scope: scopes.selected };
+      // The waterfall of a trace needs all its spans at once.
+      const limit = filter.query.startsWith('trace=') ? MAX_LOG_LINES : PAGE_SIZE;
+      const bounds = { from: range.from, to: range.last === null ? range.to : undefined, limit, scope: scopes.selected };
       let page = await searchLogs(filter, { ...bounds, before });
       while (isCurrent() && page.lines.length === 0 && page.next) page = await searchLogs(filter, { ...bounds, before: page.next });
       if (isCurrent()) lines = mergeLogs(lines, toLogEntries(page.lines));

@@ -29,7 +29,7 @@
           <time datetime={line.time}>{formatTimestamp(line.time)}</time>
           <span class="process">{withNames(line.process)}</span>
           <span class="message" translate="no">
-            {#if tone}<StatusLabel {tone}><span class="sr-only">{line.level}</span></StatusLabel>{/if}{line.message}
+            {#if tone}<StatusLabel {tone}><span class="sr-only">{line.level}</span></StatusLabel>{/if}<span class="text">{line.message}</span>
             <span class="fields">{withNames(formatFields(line))}</span>
           </span>
         </summary>
@@ -87,6 +87,12 @@
   .message {
     min-width: 0;
     overflow-wrap: anywhere;
+  }
+
+  /* A stack trace keeps its lines. */
+  details[open] .text {
+    white-space: pre-wrap;
+    tab-size: 4;
   }
 
   /* A collapsed line is cut off after two rows. */

@@ -14,7 +14,7 @@
   import TelemetryError from './TelemetryError.svelte';
   import TelemetryWarnings from './TelemetryWarnings.svelte';
 
-  let { panels }: { panels: Panel[] } = $props();
+  let { panels, title }: { panels: Panel[]; title?: string } = $props();
 
   const WINDOW_MS = 30 * 60_000;
   const MAX_SERIES = 6;
@@ -27,7 +27,7 @@
 </script>
 
 {#if allowed}
-  <Section title={t().fields.metrics}>
+  <Section title={title ?? t().fields.metrics}>
     {#snippet aside()}<span class="muted">{t().last(WINDOW_MS)}</span>{/snippet}
     <TelemetryError problem={charts.problem} signal="metrics" />
     <TelemetryWarnings warnings={charts.value?.flatMap(({ warnings }) => warnings)} />

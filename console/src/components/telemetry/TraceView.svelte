@@ -3,6 +3,7 @@
   import { t } from '../../i18n/index.svelte';
   import { withNames } from '../../model/scope';
   import type { Span } from '../../model/trace';
+  import StatusLabel from '../ui/StatusLabel.svelte';
 
   let { spans }: { spans: Span[] } = $props();
 
@@ -21,11 +22,13 @@
     </tr>
   </thead>
   <tbody>
-    {#each spans as { id, name, process, dc, unit, start, duration, depth } (id)}
+    {#each spans as { name, process, dc, unit, start, duration, depth, failed, details }, index (index)}
       <tr>
         <td style:padding-left="{depth * 14}px">
           <span translate="no">{name}</span>
           <span class="muted">{withNames([process, dc, unit].filter(Boolean).join(' · '))}</span>
+          {#if failed}<StatusLabel tone="critical">{t().trace.failed}</StatusLabel>{/if}
+          {#each details as detail, line (line)}<div class="detail" translate="no">{detail}</div>{/each}
         </td>
         <td class="number">{ms(duration)}</td>
         <td class="time" aria-hidden="true"><i style:margin-left={percent(start)} style:width={percent(duration)}></i></td>
@@ -51,6 +54,11 @@
 
   td span {
     margin-right: var(--s2);
+  }
+
+  .detail {
+    color: var(--muted);
+    font-family: var(--mono);
   }
 
   .time {
