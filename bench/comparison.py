@@ -17,7 +17,7 @@ CHINESE_VERDICTS = {MET: "达成", MISSED: "未达成", UNDECIDED: "无法判定
 class Sample:
     """One measurement of one side."""
 
-    # A rate per second, or a duration in seconds.
+    # A rate per second, or a duration in the benchmark's unit.
     value: float
     # The completed operations: transfers, requests, or 1 for an event such as a failover.
     operations: int
@@ -28,6 +28,8 @@ class Sample:
     failed_requests: int = 0
     # Bytes written, by name, such as "WAL".
     written_bytes: dict = field(default_factory=dict)
+    # If the value is a sum, its summands by name, such as "Feign".
+    summands: dict = field(default_factory=dict)
 
     def __post_init__(self):
         if not (self.operations > 0 and 0 < self.value < math.inf):
@@ -87,6 +89,7 @@ class Series:
         other_cores = statistics.median(sample.other_cores for sample in self.samples)
         sentences = [
             f"{self.name}, with {self.data}: {' / '.join(number(sample.value) for sample in self.samples)}",
+            *(f"{name} alone: {' / '.join(number(sample.summands[name]) for sample in self.samples)}" for name in self.samples[0].summands),
             f"Failed requests: {sum(sample.failed_requests for sample in self.samples)}",
             f"CPU time per operation: {cpu}",
             *(f"{name} per operation: {size:,.0f} bytes" for name, size in written.items()),

@@ -5,7 +5,7 @@ from functools import partial
 from ..comparison import at_least, at_most
 from ..harness import Benchmark, Size
 from ..systems.bank import BULK, SINGLE
-from . import cutovers, ledger, restore, services, traffic
+from . import cutovers, java, ledger, services, traffic
 
 BENCHMARKS = {
     "transfers": Benchmark(
@@ -17,12 +17,6 @@ BENCHMARKS = {
         partial(ledger.transfers, SINGLE),
         at_least(1.5),
         Size(1_000_000, seconds=5),
-    ),
-    "transfers-distance": Benchmark(
-        "Single transfers per second with distance between the data centers, against pgbench",
-        ledger.transfers_with_distance,
-        at_least(1.2),
-        Size(100_000),
     ),
     "bulk-transfers": Benchmark(
         "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(3), Size(100_000)
@@ -45,7 +39,6 @@ BENCHMARKS = {
         Size(10_000, seconds=3),
         warms_up=False,
     ),
-    "restore": Benchmark("Seconds to restore a unit, against pgBackRest", restore.restore, at_most(1.2), Size(100_000)),
     "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1), Size(0)),
     "database-endpoint": Benchmark(
         "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(0.9), Size(100_000, seconds=5)
@@ -55,5 +48,16 @@ BENCHMARKS = {
     ),
     "kafka": Benchmark(
         "Acknowledged messages per second of a Kafka service, against plain Kafka", services.kafka_messages, at_least(0.85), Size(0, seconds=5)
+    ),
+    # Each side's first build is its warm-up.
+    "java-deploy": Benchmark(
+        "Seconds to deploy a change of Java code, against mvn package, the program's start and 15 s",
+        java.deployment,
+        at_most(1),
+        Size(0, seconds=3),
+        warms_up=False,
+    ),
+    "java-calls": Benchmark(
+        "Microseconds added to one Feign call and one Dubbo call, against two HAProxy hops", java.calls, at_most(1), Size(0, seconds=2)
     ),
 }

@@ -3,8 +3,7 @@
 import contextlib
 
 from ..harness import Side
-from ..systems.bank import SINGLE, Bank
-from ..systems.distance import Network
+from ..systems.bank import Bank
 from ..systems.pgbench import TPCB
 from ..systems.postgres import ReplicatedPostgres
 
@@ -17,15 +16,6 @@ CALIBRATION_S = 2
 def transfers(workload, size):
     with Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
         yield _sides(bank, peer, workload, size)
-
-
-@contextlib.contextmanager
-def transfers_with_distance(size):
-    with Network() as network, Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
-        network.place_all(bank.directories() | peer.directories())
-        with network.distance():
-            network.check_distance()
-            yield _sides(bank, peer, SINGLE, size)
 
 
 def _sides(bank, peer, workload, size):

@@ -49,6 +49,7 @@ defaults
     timeout connect 1500ms
     timeout client 75s
     timeout server 15s
+    timeout tunnel 1h
     http-reuse always
 listen service
     bind {bind}
@@ -202,33 +203,42 @@ def pgbouncer(platform, instance, dc, directory):
 
 @contextlib.contextmanager
 def haproxy_hops(instance, directory):
-    """Runs two HAProxy processes in the instance's network, and yields the URL of the first.
-
-    The first terminates TLS, and reaches the second through a Unix domain socket, as a gateway reaches a local instance.
-    """
+    """Runs two HAProxy processes in the instance's network, and yields the URL of the first, which terminates TLS."""
     identity = directory / "haproxy.pem"
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=haproxy"]
     subprocess.run([*command, "-keyout", identity, "-out", identity], check=True, capture_output=True)
     program = f"{instance.environment['HOST']}:{instance.environment['PORT']}"
-    between = directory / "haproxy.socket"
 
-    def haproxy(name, bind, server):
-        config = directory / f"haproxy-{name}.cfg"
-        config.write_text(HAPROXY.format(bind=bind, action=f"server next {server}"))
-        return ["/usr/sbin/haproxy", "-db", "-q", "-f", config]
-
-    with contextlib.ExitStack() as stack:
-        with inside(instance):
-            port = free_port()
-            stack.enter_context(running(haproxy("second", between, program), between.exists))
-            stack.enter_context(running(haproxy("first", f"127.0.0.1:{port} ssl crt {identity}", between), lambda: is_listening(port)))
-        yield f"https://127.0.0.1:{port}/"
+    with two_haproxies(instance, instance, program, directory, "http", f"ssl crt {identity}") as address:
+        yield f"https://{address}/"
 
 
 @contextlib.contextmanager
-def running(command, is_ready):
+def two_haproxies(source, target, program, directory, mode, bind_options=""):
+    """Yields an address in the network of the instance `source`, which leads to the address `program` in the network of `target`.
+
+    The two processes are connected by a Unix domain socket, as the platform's proxies on one host are. `mode` is "http" or "tcp".
+    """
+    between = directory / f"haproxy-{mode}.socket"
+
+    def haproxy(name, bind, server):
+        config = directory / f"haproxy-{mode}-{name}.cfg"
+        config.write_text(HAPROXY.format(bind=bind, action=f"mode {mode}\n    server next {server}"))
+        return ["/usr/sbin/haproxy", "-db", "-q", "-f", config]
+
+    with contextlib.ExitStack() as stack:
+        with inside(target):
+            stack.enter_context(running(haproxy("second", between, program), between.exists))
+        with inside(source):
+            port = free_port()
+            stack.enter_context(running(haproxy("first", f"127.0.0.1:{port} {bind_options}", between), lambda: is_listening(port)))
+        yield f"127.0.0.1:{port}"
+
+
+@contextlib.contextmanager
+def running(command, is_ready, stdout=None):
     """Runs a server within the context."""
-    with subprocess.Popen(command) as process:
+    with subprocess.Popen(command, stdout=stdout) as process:
         try:
             wait_until(f"{command[0]} listens", is_ready)
             yield

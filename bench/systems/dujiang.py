@@ -70,11 +70,6 @@ class Dujiang:
         self.run("db", "backup", "--all")
         self.run("db", "verify", "unit-1")
 
-    def directories(self):
-        """The data center of each directory, for `Network.place_all`. The control server is in the first."""
-        hosts = sorted(self.data.glob("dc/*"))
-        return {**{host: host.name for host in hosts}, self.data: hosts[0].name}
-
     def units(self):
         """Units by name, from `dujiang status`."""
         return json.loads(self.run("status", "-o", "json"))["units"]

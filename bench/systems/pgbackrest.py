@@ -1,4 +1,4 @@
-"""The peer for restores and upgrades: a unit's database that pgBackRest restores without the platform."""
+"""The peer for upgrades: a unit's database that pgBackRest restores without the platform."""
 
 import json
 import os

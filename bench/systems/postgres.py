@@ -6,7 +6,6 @@ import subprocess
 import tempfile
 
 from . import postgres_bin, wait_until
-from .distance import DATA_CENTERS
 from .pgbench import Pgbench
 
 SYSTEM_USER = "postgres"
@@ -59,10 +58,6 @@ class ReplicatedPostgres:
         self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(self._standbys)}")
         self.pgbench.initialize()
         self._wait("SELECT 1 FROM pg_stat_replication HAVING max(pg_current_wal_lsn() - replay_lsn) < 1e6")
-
-    def directories(self):
-        """The data center of each directory, for `Network.place_all`."""
-        return {self.data / name: dc for name, dc in zip(["primary", *self._standbys], DATA_CENTERS)}
 
     def _configure(self, data, port):
         lines = [f"{name} = '{value}'" for name, value in self._settings.items()]
