@@ -1,12 +1,13 @@
 # The only file in this project that knows of Dujiang. See docs/guides/spring-cloud.md.
 name: shop
 owner: sales
-java: { version: 17, opentelemetry: true }
+java:
+  version: 17
+  opentelemetry: true
+  options: ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]  # a cheaper start, at the cost of peak throughput
 cpu_millis: 1000
 memory_mib: 768
 start_timeout_s: 600  # twelve JVMs start at once if one machine simulates three data centers
-env:
-  JAVA_TOOL_OPTIONS: -XX:TieredStopAtLevel=1 -XX:+UseSerialGC  # a cheaper start, at the cost of peak throughput
 routes: [{ prefix: / }]
 
 applications:

@@ -56,14 +56,14 @@ class Client:
         return connection
 
     @contextlib.contextmanager
-    def open(self, path, body=None, headers=None):
-        """Sends a GET, or a POST if there is a body. Gateways do not retry a POST, so no failure is concealed."""
+    def open(self, path, body=None, headers=None, method=None):
+        """By default, sends a GET, or a POST if there is a body. Gateways do not retry a POST, so no failure is concealed."""
         with contextlib.closing(self.connect()) as connection:
-            connection.request("GET" if body is None else "POST", path, body, headers or {})
+            connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
             yield connection.getresponse()
 
-    def request(self, path, body=None, headers=None):
-        with self.open(path, body, headers) as response:
+    def request(self, path, body=None, headers=None, method=None):
+        with self.open(path, body, headers, method) as response:
             return Response(response.status, response.read().decode(), response.headers)
 
     def describe(self):
