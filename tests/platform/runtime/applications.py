@@ -110,8 +110,8 @@ def stock():
 
 @functools.cache
 def intruder():
-    """Shares the environment and the home host of `shop`, but declares only `stock` and `echo`."""
-    return Application("intruder", services=["stock", "echo"]).start()
+    """Shares the environment and the home host of `shop`, but does not declare `shop`. Has no permission for `rates`."""
+    return Application("intruder", services=["stock", "echo", "rates"]).start()
 
 
 @functools.cache

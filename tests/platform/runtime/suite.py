@@ -23,11 +23,12 @@ from failures import Failures
 from forge import Forge
 from members import Members, Singletons
 from migration import CardDemo, Imports, Waves
+from nacos import Nacos
 from processes import Processes
 from rotation import Rotation
 from sql_compatibility import Postgres
 
-__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Members", "Pipelines", "Postgres", "Processes"]
+__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Members", "Nacos", "Pipelines", "Postgres", "Processes"]
 __all__ += ["Rollouts", "Rotation", "Singletons", "Standards", "Waves"]
 
 

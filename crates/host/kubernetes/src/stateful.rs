@@ -15,7 +15,7 @@ use dujiang_types::HostId;
 use serde_json::{Value, json};
 
 use crate::containers::{
-    LAUNCHER_CONTAINER, POD_PORT, SIDECAR_MEMORY_MIB, SIDECAR_UID, container, mount,
+    LAUNCHER_CONTAINER, POD_PORT, SIDECAR_MEMORY_MIB, SIDECAR_UID, container,
 };
 use crate::workload::Workload;
 
@@ -156,7 +156,6 @@ pub(crate) fn add_launcher(pod: &mut Value, workload: &Workload, mut sidecar: Va
     program["env"] = json!([{"name": "HOME", "value": "/tmp"}]);
     push(&mut program["volumeMounts"], [launcher(true)]);
 
-    push(&mut sidecar["volumeMounts"], [mount("settings")]);
     if workload.template.singleton {
         let flags = [
             format!("--singleton={}", workload.process),

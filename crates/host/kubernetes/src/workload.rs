@@ -105,11 +105,11 @@ impl Workload {
         }
 
         let name = self.name.as_str();
-        let mut bindings =
-            Ports::POD.environment(name, &template.services, &self.token.0, POD_SETTINGS_DIR);
+        let ports = Ports::fixed(&template.services);
+        let mut bindings = ports.environment(name, &self.token.0, POD_SETTINGS_DIR);
         bindings.insert("HOME".to_owned(), "/tmp".to_owned());
         if template.bucket.is_some() {
-            bindings.extend(Ports::POD.bucket_environment(name, &self.bucket_secret.0));
+            bindings.extend(ports.bucket_environment(name, &self.bucket_secret.0));
         }
 
         let values = |file: &str| -> Variables {

@@ -271,10 +271,12 @@ impl RequestContext<'_> {
                 .as_ref()
                 .is_none_or(|health| health.admits())
         }) {
-            let track = view
-                .tracks
-                .as_ref()
-                .map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
+            let track = match &view.tracks {
+                Some(tracks) if !self.is_provider_lookup(outgoing.request) => {
+                    Some((&tracks[usize::from(route.is_canary)], Instant::now()))
+                }
+                _ => None,
+            };
             let result = self.exchange(outgoing, route, instance).await;
             if let Ok((head, ..)) = &result
                 && is_sidecar_error(route, head)

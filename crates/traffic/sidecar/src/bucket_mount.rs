@@ -38,7 +38,7 @@ impl BucketMount {
     pub(crate) fn start(
         context: &Context,
         sandbox: Option<(&mut Sandbox, u32)>,
-        ports: Ports,
+        ports: &Ports,
     ) -> io::Result<Self> {
         Self::spawn(context, sandbox, ports).map_err(|error| {
             io::Error::other(format!("cannot mount the bucket at {MOUNT_PATH}: {error}"))
@@ -48,7 +48,7 @@ impl BucketMount {
     fn spawn(
         context: &Context,
         sandbox: Option<(&mut Sandbox, u32)>,
-        ports: Ports,
+        ports: &Ports,
     ) -> io::Result<Self> {
         let (sandbox, uid) = sandbox.ok_or_else(|| {
             io::Error::other("the program runs without a sandbox; use `dujiang app exec`")

@@ -12,13 +12,17 @@ use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
 use dujiang_routing::direct::{DirectRouter, SidecarRoutes};
+use dujiang_routing::discovery::Callees;
 use dujiang_service::{files, lock};
 use dujiang_types::error::chain;
 use dujiang_types::headers::RELAYED_RESPONSE_FIELDS_MAX;
 use dujiang_types::{Epoch, Revision, UnitId, tolerant};
+use prometheus_client::metrics::counter::Counter;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
+
+use crate::registrations::Registrations;
 
 /// The timeout of a long poll for routes. It is longer than the time for which a gateway holds the poll while waiting
 /// for a newer table.
@@ -49,6 +53,11 @@ pub(crate) struct Context {
     pub(crate) direct: watch::Sender<Option<Arc<DirectRouter>>>,
     /// The applications that may call this application directly, according to the last routes received.
     pub(crate) callers: watch::Sender<Vec<String>>,
+    /// The applications that this application may call; `None` until the first routes have arrived.
+    pub(crate) callees: watch::Sender<Option<Callees>>,
+    pub(crate) registrations: Mutex<Registrations>,
+    /// The number of refused requests of the program's Nacos clients.
+    pub(crate) nacos_errors: Counter,
     pub(crate) routes: watch::Sender<Routes>,
     pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
     /// Notified when a replication check has proven new commits. It wakes the outbox relays, because a commit may have
@@ -56,6 +65,8 @@ pub(crate) struct Context {
     pub(crate) commits: Notify,
     /// Whether this sidecar also relays the outbox of a primary on another host, because that host may have no instance.
     pub(crate) relays_remote_outbox: bool,
+    /// The endpoint that receives the program's spans and metrics.
+    pub(crate) otlp: Arc<crate::otlp::Endpoint>,
     gateway: SocketAddr,
     bindings: PathBuf,
     /// The number of requests that the program has not responded to, by the epoch in which they were routed.
@@ -85,10 +96,14 @@ impl Context {
             authority: HeaderValue::try_from(mesh.to_string()).map_err(io::Error::other)?,
             direct: watch::Sender::default(),
             callers: watch::Sender::default(),
+            callees: watch::Sender::default(),
+            registrations: Mutex::default(),
+            nacos_errors: Counter::default(),
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
             commits: Notify::new(),
             relays_remote_outbox: false,
+            otlp: Arc::default(),
             bindings: path,
             in_flight: Mutex::default(),
             identity,
@@ -127,8 +142,11 @@ impl Context {
                     assignments,
                     direct,
                     callers,
+                    callees,
                 }) => {
                     self.callers.send_replace(callers);
+                    self.callees
+                        .send_if_modified(|old| std::mem::replace(old, callees.clone()) != callees);
                     let UnitAssignments {
                         version: new,
                         units,

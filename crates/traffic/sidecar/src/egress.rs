@@ -12,24 +12,28 @@ use axum::http::request::Parts;
 use axum::http::{self, HeaderValue, Method, Uri, header};
 use axum::response::Response;
 use dujiang_pki::{AllowedPeers, Connector, Role};
+use dujiang_routing::discovery::HEADER_PROTOCOL;
 use dujiang_service::http::{Limits, problem_response};
 use dujiang_types::error::chain;
 use dujiang_types::headers::HEADER_SERVICE;
-use dujiang_types::{Code, Problem};
+use dujiang_types::{AppId, Code, Problem};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use reqwest::{RequestBuilder, Url};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::context::{Context, accept_up_to};
 use crate::direct::caller::{Attempt, Caller};
-use crate::direct::grpc;
+use crate::direct::grpc::{self, Handler};
 use crate::direct::message::remove_headers;
+use crate::dubbo;
+use crate::registrations::Protocol;
+use crate::socket_owner::peer_uid;
 
 const LIMITS: Limits = Limits::DEFAULT;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,91 +43,60 @@ const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
 
 pub(crate) struct Egress {
     context: Arc<Context>,
-    /// The secret that every call must contain, so that other users of the host cannot make calls as this application.
-    token: String,
+    /// The only user whose connections are served. `None` if the program has its own network namespace, which then
+    /// identifies the caller.
+    program_uid: Option<u32>,
     caller: Caller,
     /// The TLS connector for gRPC calls to the gateway, which negotiates HTTP/2.
     connector: Connector,
 }
 
 impl Egress {
-    pub(crate) fn new(context: Arc<Context>, is_in_pod: bool) -> io::Result<Arc<Self>> {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        is_in_pod: bool,
+        program_uid: Option<u32>,
+    ) -> io::Result<Arc<Self>> {
         let gateways = AllowedPeers::roles(&[Role::Gateway]);
         let connector = Connector::with_protocol(&context.identity, gateways, b"h2");
 
         Ok(Arc::new(Self {
-            token: context.key.token(),
+            program_uid,
             caller: Caller::new(context.clone(), is_in_pod)?,
             connector: connector.map_err(io::Error::other)?,
             context,
         }))
     }
 
-    /// Accepts the program's calls to other services on `listener`, forever. A call names the application's secret
-    /// token and the service, either in its path, `/TOKEN/SERVICE/PATH`, or in its authority, `TOKEN.SERVICE`.
-    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        accept_up_to(LIMITS.connections, listener, |stream| {
-            self.clone().serve_connection(stream)
-        })
-        .await;
-    }
+    fn is_from_program(&self, stream: &TcpStream) -> bool {
+        let Some(program_uid) = self.program_uid else {
+            return true;
+        };
 
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let mut start = [0; HTTP2_PREFACE.len()];
-        let peeked = timeout(LIMITS.header_timeout, stream.peek(&mut start)).await;
-        if peeked.is_err() || stream.set_nodelay(true).is_err() {
-            return;
+        let owner = peer_uid(stream);
+        let is_own = owner.as_ref().is_ok_and(|uid| *uid == program_uid);
+        if !is_own {
+            tracing::warn!(
+                ?owner,
+                "refused a service call that is not from the program's user"
+            );
         }
-
-        self.serve_protocol(stream, start == HTTP2_PREFACE).await;
+        is_own
     }
 
-    fn serve_protocol(
-        self: Arc<Self>,
-        stream: TcpStream,
-        is_http2: bool,
-    ) -> BoxFuture<'static, ()> {
-        let handler = move |request: Request| self.clone().respond(request).boxed();
-        if is_http2 {
-            return grpc::serve(Box::new(stream), Box::new(handler));
-        }
-
-        let service = service_fn(move |request: Request<Incoming>| {
-            handler(request.map(Body::new)).map(Ok::<Response, Infallible>)
-        });
-        let mut builder = http1::Builder::new();
-        builder
-            .timer(TokioTimer::new())
-            .header_read_timeout(LIMITS.header_timeout)
-            .max_buf_size(LIMITS.header_bytes);
-
-        builder
-            .serve_connection(TokioIo::new(stream), service)
-            .map(drop)
-            .boxed()
-    }
-
-    async fn respond(self: Arc<Self>, request: Request) -> Response {
-        let result = self.forward(request).await;
-        result.unwrap_or_else(|problem| problem_response(&problem))
-    }
-
-    async fn forward(&self, request: Request) -> Result<Response, Problem> {
-        let (mut head, body) = request.into_parts();
-        let uri = std::mem::take(&mut head.uri);
-        let (service, target) = self.authenticate(&uri).ok_or_else(|| {
-            Problem::new(
-                Code::Forbidden,
-                "use the variable SERVICE_NAME_URL, or SERVICE_NAME_AUTHORITY for gRPC",
-            )
+    /// Makes one call to the application named `service`. `head` must have no hop-by-hop headers.
+    async fn call(&self, service: &str, mut head: Parts, body: Body) -> Result<Response, Problem> {
+        let path = head
+            .uri
+            .path_and_query()
+            .filter(|path| path.as_str().starts_with('/'))
+            .cloned();
+        let path = path.ok_or_else(|| {
+            Problem::new(Code::RequestInvalid, "the request target must be a path")
         })?;
+        let target = path.as_str();
 
-        let path = ["/", target.strip_prefix('/').unwrap_or(target)].concat();
-        head.uri = Uri::try_from(path)
-            .map_err(|_| Problem::new(Code::RequestInvalid, "the path is invalid"))?;
-        remove_headers(&mut head.headers, |name| {
-            matches!(name, "expect" | HEADER_SERVICE)
-        });
+        head.uri = Uri::from(path.clone());
         head.headers
             .insert(header::HOST, self.context.authority.clone());
 
@@ -139,29 +112,6 @@ impl Egress {
                     .await
             }
         }
-    }
-
-    /// Checks the secret token in the URI of a program's service call, and returns the name of the called service and
-    /// the rest of the request target. Returns `None` if the token is missing or wrong.
-    fn authenticate<'u>(&self, uri: &'u Uri) -> Option<(&'u str, &'u str)> {
-        let target = uri.path_and_query()?.as_str();
-        if let Some((token, service)) = uri.host().and_then(|host| host.split_once('.'))
-            && self.is_token(token)
-        {
-            return Some((service, target));
-        }
-
-        let (token, service, rest) = split(target)?;
-        self.is_token(token).then_some((service, rest))
-    }
-
-    /// Whether `text` is the application's token. The comparison takes the same time wherever the texts differ.
-    fn is_token(&self, text: &str) -> bool {
-        let pairs = text.bytes().zip(self.token.bytes());
-        let difference = pairs.fold(0, |sum, (left, right)| {
-            std::hint::black_box(sum | (left ^ right))
-        });
-        text.len() == self.token.len() && difference == 0
     }
 
     async fn grpc_via_gateway(
@@ -187,18 +137,99 @@ impl Egress {
             ));
         };
 
-        Ok(grpc::send(Box::new(stream), head, body)
-            .await?
-            .map(Body::new))
+        let channel = grpc::connect(Box::new(stream)).await?;
+        Ok(grpc::send(channel, head, body).await?.map(Body::new))
     }
 }
 
-/// Splits the target of a program's service call, `/TOKEN/SERVICE/PATH`, into the token, the service and the rest,
-/// which is empty or starts with `/` or `?`. Returns `None` for another form.
-fn split(target: &str) -> Option<(&str, &str, &str)> {
-    let (token, rest) = target.strip_prefix('/')?.split_once('/')?;
-    let (service, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    Some((token, service, path))
+/// One port of the sidecar, on which every call goes to the same application.
+pub(crate) struct Endpoint {
+    egress: Arc<Egress>,
+    service: AppId,
+    /// Whether the calls are meant for the callee's Triple port, and not for the callee's HTTP port.
+    is_triple: bool,
+}
+
+impl Endpoint {
+    pub(crate) fn new(egress: &Arc<Egress>, service: &AppId) -> Self {
+        Self {
+            egress: egress.clone(),
+            service: service.clone(),
+            is_triple: false,
+        }
+    }
+
+    pub(crate) fn for_triple(self) -> Self {
+        Self {
+            is_triple: true,
+            ..self
+        }
+    }
+
+    /// Accepts the program's connections forever. A connection can speak HTTP/1.1, HTTP/2 or Dubbo's own protocol.
+    pub(crate) async fn serve(self, listener: TcpListener) {
+        let endpoint = Arc::new(self);
+        accept_up_to(LIMITS.connections, listener, |stream| {
+            endpoint.clone().serve_connection(stream)
+        })
+        .await;
+    }
+
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
+        // There is no timeout, because a Dubbo consumer connects at its start, and stays silent until its first call.
+        let mut start = [0; HTTP2_PREFACE.len()];
+        if !self.egress.is_from_program(&stream)
+            || stream.set_nodelay(true).is_err()
+            || stream.peek(&mut start).await.is_err()
+        {
+            return;
+        }
+
+        let is_dubbo = start[0] == dubbo::frame::MAGIC[0];
+        let handler: Handler =
+            Box::new(move |request| self.clone().respond(request, is_dubbo).boxed());
+        let connection = match start {
+            _ if is_dubbo => dubbo::consumer::serve(stream, handler).boxed(),
+            HTTP2_PREFACE => grpc::serve(Box::new(stream), handler),
+            _ => serve_http1(stream, handler),
+        };
+        connection.await;
+    }
+
+    async fn respond(self: Arc<Self>, request: Request, is_dubbo: bool) -> Response {
+        let (mut head, body) = request.into_parts();
+        remove_headers(&mut head.headers, |name| {
+            matches!(name, "expect" | HEADER_SERVICE | HEADER_PROTOCOL)
+        });
+
+        let protocol = if is_dubbo {
+            Some(Protocol::Dubbo)
+        } else {
+            self.is_triple.then_some(Protocol::Triple)
+        };
+        if let Some(protocol) = protocol {
+            head.headers
+                .insert(HEADER_PROTOCOL, HeaderValue::from_static(protocol.as_str()));
+        }
+
+        let result = self.egress.call(self.service.as_str(), head, body).await;
+        result.unwrap_or_else(|problem| problem_response(&problem))
+    }
+}
+
+/// Serves an HTTP/1.1 connection of the program. An idle connection stays open, because a close would race with the next
+/// request from the program's connection pool.
+pub(crate) fn serve_http1(stream: TcpStream, handler: Handler) -> BoxFuture<'static, ()> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        handler(request.map(Body::new)).map(Ok::<Response, Infallible>)
+    });
+
+    http1::Builder::new()
+        .header_read_timeout(None)
+        .max_buf_size(LIMITS.header_bytes)
+        .serve_connection(TokioIo::new(stream), service)
+        .map(drop)
+        .boxed()
 }
 
 /// Prepares a request to `service` through the host's gateway, with the path and query in `target`. Fails if URL
@@ -255,21 +286,4 @@ async fn via_gateway(
     })?;
 
     Ok(http::Response::from(response).map(Body::new))
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn split_loses_nothing(target in "[/?#%.aé]{0,12}") {
-            if let Some((token, service, path)) = split(&target) {
-                prop_assert_eq!(format!("/{}/{}{}", token, service, path), target.clone());
-                prop_assert!(!service.contains(['/', '?']));
-            }
-        }
-    }
 }

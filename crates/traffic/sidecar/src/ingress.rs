@@ -15,9 +15,11 @@ use axum::{Json, Router};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
+use dujiang_routing::discovery::{HEADER_PROTOCOL, PROTOCOL_LOOKUP};
 use dujiang_service::http::{Disconnect, Limits, Server, Stream, problem_response};
-use dujiang_service::metrics;
+use dujiang_service::process::HEADER_UNREADY_REASON;
 use dujiang_service::sandbox::Network;
+use dujiang_service::{lock, metrics};
 use dujiang_types::error::chain;
 use dujiang_types::headers::{
     HEADER_EPOCH, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_STABLE,
@@ -35,10 +37,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::direct::callee::Callee;
+use crate::direct::grpc;
 use crate::direct::message::refusal;
-use crate::health::{Check, Health, Monitored};
-use crate::metrics::Metrics;
+use crate::dubbo::provider::DubboClient;
+use crate::dubbo::triple::{self, TripleClient};
+use crate::health::{Check, Health, Monitored, Unready};
+use crate::metrics::{Metrics, is_own_metric};
 use crate::program_client::{ProgramClient, SendError};
+use crate::registrations::Protocol;
 
 pub(crate) const LIMITS: Limits = Limits {
     connections: 4_096,
@@ -51,7 +57,6 @@ pub(crate) const LIMITS: Limits = Limits {
 };
 const SCRAPE_TIMEOUT: Duration = Duration::from_millis(900);
 const METRICS_BYTES_MAX: usize = 1 << 20;
-const RESERVED_METRICS: [&str; 6] = ["dujiang_", "etcd_", "node_", "pg_", "process_", "ALERTS"];
 /// How long a request waits for the sidecar's routes to reach the request's epoch. After that, the request fails as not
 /// executed.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,6 +72,8 @@ pub(crate) struct Upstream(Arc<Inner>);
 struct Inner {
     context: Arc<Context>,
     client: Arc<ProgramClient>,
+    dubbo: DubboClient,
+    triple: TripleClient,
     callee: Callee,
     health: Health,
     network: Network,
@@ -81,15 +88,8 @@ struct Inner {
 
 /// Keeps the samples of a program's metrics whose names have no prefix that is reserved for the platform.
 pub(crate) fn own_metrics(text: &str) -> String {
-    let is_own = |line: &&str| {
-        line.starts_with(char::is_alphabetic)
-            && !RESERVED_METRICS
-                .iter()
-                .any(|prefix| line.starts_with(prefix))
-    };
-
     text.lines()
-        .filter(is_own)
+        .filter(|line| is_own_metric(line))
         .flat_map(|line| [line, "\n"])
         .collect()
 }
@@ -163,9 +163,11 @@ impl Upstream {
         let client = ProgramClient::new(network.clone(), port);
         let probe = template.probe.clone();
         let metrics_path = template.metrics.clone();
-        let metrics = Metrics::new(is_in_pod);
+        let metrics = Metrics::new(is_in_pod, context.nacos_errors.clone());
 
         Self(Arc::new(Inner {
+            dubbo: DubboClient::new(context.clone(), network.clone(), is_in_pod),
+            triple: TripleClient::new(context.clone(), network.clone()),
             callee: Callee::new(context.clone()),
             context,
             network,
@@ -186,7 +188,12 @@ impl Upstream {
     /// Fetches the program's own metrics in the Prometheus text format, and drops the metrics whose names have a prefix
     /// reserved for the platform. Returns `None` if the application declares no metrics path, or if the request fails.
     async fn program_metrics(&self) -> Option<String> {
-        let response = self.0.client.get(self.0.metrics_path.as_deref()?).await?;
+        let response = self
+            .0
+            .client
+            .get(self.0.metrics_path.as_deref()?)
+            .await
+            .ok()?;
         let body = Some(response)
             .filter(|response| response.status().is_success())?
             .into_body();
@@ -202,7 +209,7 @@ impl Upstream {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.0.health.is_ready() && !self.0.health.is_unresponsive()
+        self.0.health.readiness().is_ok()
     }
 
     /// Keeps the program's readiness current. Returns when the sidecar must exit, so that a hung program is restarted.
@@ -214,16 +221,35 @@ impl Upstream {
         }
     }
 
+    /// Checks that the program is alive. A Dubbo provider without a web server is checked in its own protocol.
+    async fn ping(&self) -> Result<(), Unready> {
+        let provider = lock(&self.0.context.registrations)
+            .providers()
+            .first()
+            .map(|provider| (provider.protocol, provider.port));
+        let Some((protocol, port)) = provider else {
+            return self.ping_port().await;
+        };
+        if port != self.0.port && self.ping_port().await.is_ok() {
+            return Ok(());
+        }
+
+        let has_replied = match protocol {
+            Protocol::Dubbo => self.0.dubbo.ping(port).await,
+            Protocol::Triple => self.0.triple.ping(port).await,
+        };
+        has_replied.then_some(()).ok_or(Unready::NotListening(port))
+    }
+
     /// Checks that the program is alive by opening a connection, closing it without a request, and waiting for the
-    /// program's reaction. Returns false if the program accepts no connection, and does not return while the program is
+    /// program's reaction. Fails if the program accepts no connection, and does not return while the program is
     /// hung.
     ///
     /// Connecting alone would prove nothing, because the kernel accepts connections even for a hung program. A real
     /// request would run the program's code and fill its log.
-    async fn ping(&self) -> bool {
-        let Ok(mut stream) = self.connect().await else {
-            return false;
-        };
+    async fn ping_port(&self) -> Result<(), Unready> {
+        let not_listening = |_| Unready::NotListening(self.0.port);
+        let mut stream = self.connect().await.map_err(not_listening)?;
         let reply = async {
             stream.shutdown().await?;
             stream.read_u8().await
@@ -232,9 +258,9 @@ impl Upstream {
         match reply.await {
             // A reset is a reply too, unless the program has exited.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                self.connect().await.is_ok()
+                self.connect().await.map(drop).map_err(not_listening)
             }
-            _ => true,
+            _ => Ok(()),
         }
     }
 
@@ -263,8 +289,8 @@ impl Upstream {
             Problem::new(Code::RequestInvalid, "the request target must be a path")
         })?;
 
-        let result = match unit_of(request.headers()) {
-            None => self.0.client.clone().send(request).await,
+        match unit_of(request.headers()) {
+            None => self.clone().exchange(request).await,
             Some((unit, epoch)) => {
                 let mut routes = self.0.context.routes.subscribe();
                 let is_known = routes
@@ -277,7 +303,7 @@ impl Upstream {
                 // The program keeps working when the gateway disconnects, so a separate task waits for the response and
                 // keeps the request counted.
                 let guard = self.0.context.track(unit, epoch);
-                let response = self.0.client.clone().send(request);
+                let response = self.clone().exchange(request);
                 let (mut sender, receiver) = oneshot::channel();
                 tokio::spawn(async move {
                     let abandoned = async {
@@ -294,8 +320,21 @@ impl Upstream {
                     .await
                     .map_err(|_| Problem::new(Code::OutcomeUnknown, "the sidecar is stopping"))?
             }
-        };
+        }
+    }
 
+    /// Sends a request to the program's HTTP port, or a Dubbo call to the program's Dubbo port.
+    async fn exchange(self, request: Request) -> Result<Response, Problem> {
+        if has_protocol(&request, Protocol::Dubbo.as_str()) {
+            let response = Box::pin(self.0.dubbo.call(request)).await?;
+            // A one-way call shows nothing about the program.
+            if response.status() != StatusCode::ACCEPTED {
+                self.0.health.record_response();
+            }
+            return Ok(response);
+        }
+
+        let result = self.0.client.clone().send(request).await;
         result
             .map(|response| response.map(|body| self.observe(body)))
             .map_err(|error| {
@@ -323,8 +362,13 @@ impl Upstream {
         }
 
         let response = if call.is_grpc {
-            let program = self.connect().await.ok()?;
-            call.relay_grpc(request, program)?
+            let program = if has_protocol(&request, Protocol::Triple.as_str()) {
+                let uri = request.uri().clone();
+                self.0.triple.channel_for(uri.path()).await
+            } else {
+                grpc::connect(Box::new(self.connect().await.ok()?)).await
+            };
+            call.relay_grpc(request, program.ok()?)?
         } else {
             let result = timeout(call.timeout, self.send(request)).await;
             call.finish(result.unwrap_or_else(|_| {
@@ -343,11 +387,17 @@ impl Upstream {
         let protocol = request.headers().get(header::UPGRADE).cloned();
         let upgrade = protocol.as_ref().map(|_| upgrade::on(&mut request));
         if protocol.is_some_and(|protocol| protocol == UPGRADE_TUNNEL) {
-            let stream = self
-                .connect()
-                .await
-                .map_err(|_| not_executed("the application does not accept connections"))?;
-            tokio::spawn(splice(upgrade, async { Some(stream) }));
+            if has_protocol(&request, Protocol::Triple.as_str()) {
+                let (head, _) = request.into_parts();
+                let program = self.0.triple.channel_for(head.uri.path()).await?;
+                tokio::spawn(triple::relay_tunnel(upgrade, program, head));
+            } else {
+                let stream = self
+                    .connect()
+                    .await
+                    .map_err(|_| not_executed("the application does not accept connections"))?;
+                tokio::spawn(splice(upgrade, async { Some(stream) }));
+            }
 
             let headers = [
                 (header::CONNECTION, "upgrade"),
@@ -394,16 +444,20 @@ impl Monitored for Upstream {
             let Some(path) = self.0.probe.as_deref() else {
                 return self.ping().await;
             };
-            let Some(response) = self.0.client.get(path).await else {
-                return false;
-            };
+            let response = self.0.client.get(path).await?;
 
             // Many servers log an error if their client leaves early.
-            let is_ready = response.status().is_success();
+            let status = response.status();
             let body = axum::body::to_bytes(Body::new(response.into_body()), METRICS_BYTES_MAX);
             drop(timeout(SCRAPE_TIMEOUT, body).await);
 
-            is_ready
+            if status.is_success() {
+                return Ok(());
+            }
+            Err(Unready::Status {
+                path: path.to_owned(),
+                status,
+            })
         })
     }
 
@@ -428,6 +482,13 @@ fn not_executed(detail: &str) -> Problem {
     Problem::new(Code::UnitUnavailable, detail)
 }
 
+fn has_protocol(request: &Request, protocol: &str) -> bool {
+    request
+        .headers()
+        .get(HEADER_PROTOCOL)
+        .is_some_and(|value| value == protocol)
+}
+
 fn unit_of(headers: &HeaderMap) -> Option<(UnitId, Epoch)> {
     let text = |name| headers.get(name)?.to_str().ok();
     Some((
@@ -446,8 +507,14 @@ async fn splice(
         .ok()
 }
 
-async fn ready(State(upstream): State<Upstream>) -> StatusCode {
-    readiness(upstream.is_ready())
+async fn ready(State(upstream): State<Upstream>) -> Response {
+    match upstream.0.health.readiness() {
+        Ok(()) => StatusCode::OK.into_response(),
+        Err(reason) => {
+            let headers = [(HEADER_UNREADY_REASON, reason.to_string())];
+            (StatusCode::SERVICE_UNAVAILABLE, headers).into_response()
+        }
+    }
 }
 
 fn readiness(is_ready: bool) -> StatusCode {
@@ -459,16 +526,23 @@ fn readiness(is_ready: bool) -> StatusCode {
 }
 
 async fn scrape(State(upstream): State<Upstream>) -> Response {
-    match metrics::encode_text(upstream.0.metrics.collect()) {
-        Ok(text) => match timeout(SCRAPE_TIMEOUT, upstream.program_metrics()).await {
-            // The older Prometheus text format can carry both the program's and the sidecar's metrics.
-            Ok(Some(own)) => (
-                [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
-                own + &text,
-            )
-                .into_response(),
-            _ => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
-        },
+    let (mut own, counters) = upstream.0.context.otlp.scrape().await;
+    if let Ok(Some(scraped)) = timeout(SCRAPE_TIMEOUT, upstream.program_metrics()).await {
+        own.push_str(&scraped);
+    }
+
+    let mut families = upstream.0.metrics.collect();
+    families.extend(counters);
+    match metrics::encode_text(families) {
+        Ok(text) if own.is_empty() => {
+            ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response()
+        }
+        // The older Prometheus text format can carry both the program's and the sidecar's metrics.
+        Ok(text) => (
+            [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
+            own + &text,
+        )
+            .into_response(),
         Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
     }
 }
@@ -528,6 +602,10 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
                 "this instance belongs to another application",
             ));
         }
+    }
+
+    if has_protocol(&request, PROTOCOL_LOOKUP) {
+        return Json(lock(&context.registrations).providers()).into_response();
     }
 
     if !health.admits(Box::pin(upstream.ping())).await {

@@ -4,7 +4,9 @@
 //! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
 //!                                ├─► cache endpoint ────► the cache's server
 //!                                ├─► bucket endpoint ───► the nearest S3 gateway
+//!                                ├─► OTLP endpoint ─────► the instance's log and metrics
 //!                                ├─► service endpoints ─► the members of a service
+//!                                ├─► Nacos endpoint ────► the routes and the configuration
 //!                                └─► egress ────────────► another application's ingress, or the gateway
 //! ```
 //!
@@ -17,17 +19,23 @@ mod cache;
 mod context;
 mod database;
 mod direct;
+mod dubbo;
 mod egress;
+mod endpoints;
 mod health;
 mod ingress;
 mod launcher;
 mod member;
 mod metrics;
+mod nacos;
+mod otlp;
 mod pod_lease;
 mod program;
 mod program_client;
+mod registrations;
 mod sandbox;
 mod services;
+mod socket_owner;
 
 use std::io;
 use std::net::SocketAddr;
@@ -53,7 +61,7 @@ use tokio::time::{Instant, timeout};
 use crate::bucket_mount::BucketMount;
 use crate::context::Context;
 pub use crate::database::serve_database_proxy;
-use crate::egress::Egress;
+use crate::endpoints::Endpoints;
 use crate::ingress::Upstream;
 use crate::launcher::LaunchedProgram;
 pub use crate::member::LocalVolume;
@@ -171,8 +179,14 @@ async fn supervise(
         .unwrap_or_default();
 
     let mut endpoints = JoinSet::new();
-    let ports = open_endpoints(&context, &network, is_in_pod, &mut endpoints)?;
-    services::listen(&context, template, &network, &mut endpoints)?;
+    let ports = Endpoints {
+        context: &context,
+        template,
+        network: &network,
+        settings,
+        launch,
+    }
+    .open(&mut endpoints)?;
 
     let listener = match options.listen {
         Some(address) if options.process_type == ProcessType::Web => {
@@ -191,7 +205,7 @@ async fn supervise(
         settings,
         setup,
         template,
-        ports,
+        ports: &ports,
         endpoints: &mut endpoints,
     };
     let (mut program, member) = match (launch, launcher) {
@@ -223,47 +237,6 @@ async fn supervise(
     serve_requests(&context, listener, upstream, program, grace, shutdown).await
 }
 
-/// Opens the endpoints of the database, the cache, the bucket and service calls in the program's network, and returns
-/// their ports with the port of the program. The tasks that serve the endpoints are added to `endpoints`.
-fn open_endpoints(
-    context: &Arc<Context>,
-    network: &Network,
-    is_in_pod: bool,
-    endpoints: &mut JoinSet<()>,
-) -> io::Result<Ports> {
-    let shares_ports = !is_in_pod && !network.is_private();
-    let bind = |port: u16| {
-        let listener = network.listen(if shares_ports { 0 } else { port })?;
-        listener
-            .local_addr()
-            .map(|address| (listener, address.port()))
-    };
-
-    let (databases, database) = bind(Ports::POD.database)?;
-    let (caches, cache) = bind(Ports::POD.cache)?;
-    let (buckets, bucket) = bind(Ports::POD.bucket)?;
-    let (calls, services) = bind(Ports::POD.services)?;
-    let program = if shares_ports {
-        bind(0)?.1
-    } else {
-        Ports::POD.program
-    };
-
-    endpoints.spawn(context.clone().follow_routes());
-    endpoints.spawn(database::serve(context.clone(), databases));
-    endpoints.spawn(cache::serve(context.clone(), caches));
-    endpoints.spawn(bucket::serve(context.clone(), buckets));
-    endpoints.spawn(Egress::new(context.clone(), is_in_pod)?.serve(calls));
-
-    Ok(Ports {
-        program,
-        database,
-        cache,
-        services,
-        bucket,
-    })
-}
-
 /// Everything that is prepared before the sidecar starts its program.
 struct Start<'a> {
     context: &'a Context,
@@ -272,7 +245,7 @@ struct Start<'a> {
     /// The member that the program runs as, if the application has members.
     setup: Option<MemberSetup>,
     template: &'a InstanceTemplate,
-    ports: Ports,
+    ports: &'a Ports,
     endpoints: &'a mut JoinSet<()>,
 }
 

@@ -3,19 +3,31 @@
 use dujiang_service::metrics::MetricFamily;
 use prometheus_client::metrics::counter::Counter;
 
+const RESERVED_METRICS: [&str; 6] = ["dujiang_", "etcd_", "node_", "pg_", "process_", "ALERTS"];
+
+/// Whether `text` starts with a metric name that a program may use, which has no prefix that is reserved for the platform.
+pub(crate) fn is_own_metric(text: &str) -> bool {
+    text.starts_with(char::is_alphabetic)
+        && !RESERVED_METRICS
+            .iter()
+            .any(|prefix| text.starts_with(prefix))
+}
+
 /// The Prometheus metrics that a sidecar exports for its program: the responses by status class, and the CPU time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metrics {
     /// The numbers of responses by status class: index 0 counts 1xx, and index 4 counts 5xx.
     responses: [Counter; 5],
+    nacos_errors: Counter,
     /// Whether the sidecar runs in a Pod. There, every visible process belongs to the instance; elsewhere, only the
     /// sidecar's descendants do.
     is_in_pod: bool,
 }
 
 impl Metrics {
-    pub(crate) fn new(is_in_pod: bool) -> Self {
+    pub(crate) fn new(is_in_pod: bool, nacos_errors: Counter) -> Self {
         Self {
+            nacos_errors,
             is_in_pod,
             ..Self::default()
         }
@@ -44,7 +56,13 @@ impl Metrics {
             self.cpu_ticks() as f64 / procfs::ticks_per_second() as f64,
         );
 
-        vec![responses, cpu]
+        let mut nacos_errors = MetricFamily::counter(
+            "dujiang_sidecar_nacos_errors",
+            "Requests of the application's Nacos clients that were refused",
+        );
+        nacos_errors.add(Vec::new(), self.nacos_errors.get() as f64);
+
+        vec![responses, cpu, nacos_errors]
     }
 
     fn cpu_ticks(&self) -> u64 {

@@ -172,15 +172,12 @@ pub(crate) fn invocation(
     context: &Context,
     dir: &Path,
     template: &InstanceTemplate,
-    ports: Ports,
+    ports: &Ports,
     member: Option<Variables>,
 ) -> io::Result<Invocation> {
-    let mut bindings = ports.environment(
-        &context.name,
-        &template.services,
-        &context.key.token(),
-        &dir.to_string_lossy(),
-    );
+    let mut bindings =
+        ports.environment(&context.name, &context.key.token(), &dir.to_string_lossy());
+    bindings.extend(context.otlp.variables());
     if template.bucket.is_some() {
         bindings.extend(ports.bucket_environment(&context.name, &context.key.bucket_secret().0));
     }

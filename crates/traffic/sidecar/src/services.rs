@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,11 +35,13 @@ pub(crate) fn bindings(
 }
 
 /// Listens in the program's network on the addresses of each service that `template` uses. The tasks that serve those
-/// addresses are added to `endpoints`.
+/// addresses are added to `endpoints`. With `has_usual_ports`, each port of a service is also opened on 127.0.0.1, for the
+/// first service by name that has this port.
 pub(crate) fn listen(
     context: &Arc<Context>,
     template: &InstanceTemplate,
     network: &Network,
+    has_usual_ports: bool,
     endpoints: &mut JoinSet<()>,
 ) -> io::Result<()> {
     for (name, binding) in bindings(context, template)? {
@@ -47,10 +50,22 @@ pub(crate) fn listen(
 
         let members = (0..routes.members.len())
             .map(|index| (routes.member_address(index), Destination::Member(index)));
-        for (address, destination) in members.chain([(routes.service_address(), Destination::Any)])
-        {
+        let localhost = has_usual_ports.then_some((Ipv4Addr::LOCALHOST, Destination::Any));
+        let addresses = members
+            .chain([(routes.service_address(), Destination::Any)])
+            .chain(localhost);
+
+        for (address, destination) in addresses {
             for &port in &binding.ports {
-                let listener = network.listen_at(address, port)?;
+                let listener = match network.listen_at(address, port) {
+                    Err(error)
+                        if address == Ipv4Addr::LOCALHOST
+                            && error.kind() == io::ErrorKind::AddrInUse =>
+                    {
+                        continue;
+                    }
+                    result => result?,
+                };
                 let client = Arc::clone(&client);
                 endpoints.spawn(accept_up_to(
                     CONNECTIONS_MAX,

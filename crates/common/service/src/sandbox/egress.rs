@@ -22,7 +22,7 @@ use super::network::Network;
 const RELAY_PORT: u16 = 18_079;
 /// The last of the loopback ports, starting at `RELAY_PORT`, that belong to the program and its sidecar. Egress rules
 /// for 127.0.0.1 never apply to these ports.
-const LAST_RESERVED_PORT: u16 = 18_099;
+const LAST_RESERVED_PORT: u16 = 18_299;
 /// The maximum number of connections that the relay serves at once. Further connections wait in the listener's backlog.
 const CONNECTIONS_MAX: usize = 1_024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

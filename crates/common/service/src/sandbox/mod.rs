@@ -23,7 +23,7 @@ pub use cgroup::Cgroup;
 pub use disk::Eviction;
 pub use fuse::pass_fuse_device;
 pub use launcher::{Sandbox, Support};
-pub use network::Network;
+pub use network::{DUMMY_ADDRESS, Network};
 pub use policy::{read_isolation, read_policy};
 pub use spec::{APP_DIR, EPHEMERAL_STORAGE_MIB, Limits, Mount, NetworkMode, Spec};
 pub use written::read_written_files;

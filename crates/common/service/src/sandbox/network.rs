@@ -17,6 +17,9 @@ const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
 /// The `ip` commands that set up the namespace's network. They make every address local, so a connection that no rule
 /// redirects is refused immediately.
 const INTERFACES: &str = "link set lo up\nroute add local default dev lo src 127.0.0.1\n";
+/// The address of the interface that [`Network::add_dummy_interface`] adds. RFC 7600 reserves this address, so no
+/// destination has it.
+pub const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const BACKLOG: u32 = 1_024;
 
 /// A handle to the network of a sandboxed program: a private network namespace or, by default, the host's network.
@@ -63,6 +66,19 @@ impl Network {
     /// Whether the program has its own network namespace, in which fixed ports cannot collide.
     pub fn is_private(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Adds an interface that leads nowhere, for libraries that fail on a machine with only a loopback interface. For
+    /// example, Dubbo then logs a stack trace with every message. Fails unless the network is private.
+    pub fn add_dummy_interface(&self) -> io::Result<()> {
+        // More kernels have the driver `veth` than the driver `dummy`. Both ends stay in this namespace.
+        let script = format!(
+            "link add eth0 type veth peer name eth1\n\
+             address add {DUMMY_ADDRESS}/32 dev eth0\n\
+             link set eth0 up\n\
+             link set eth1 up\n"
+        );
+        self.configure("ip", "-batch", &script)
     }
 
     /// The `/proc` path by which a child process can enter the sandbox's network namespace; `None` if the sandbox uses

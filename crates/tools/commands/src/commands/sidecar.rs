@@ -69,6 +69,9 @@ pub struct Args {
     /// The revision of the singleton
     #[arg(long, value_name = "NUMBER", requires = "singleton")]
     revision: Option<u64>,
+    /// State that the program expects one port for each application that it calls; version 0.1 rejects this flag
+    #[arg(long = "service-ports")]
+    _service_ports: bool,
 }
 
 /// Runs the sidecar of an application instance. With `--workdir`, also starts the instance's program.

@@ -26,7 +26,6 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
@@ -263,7 +262,7 @@ impl Call<'_> {
 
     /// Switches the caller's connection to HTTP/2, and relays one gRPC call to the program. A move does not wait for
     /// the call to end.
-    pub(crate) fn relay_grpc(self, request: Request, program: TcpStream) -> Option<Response> {
+    pub(crate) fn relay_grpc(self, request: Request, program: grpc::Channel) -> Option<Response> {
         let (mut head, _) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>()?;
         let permit = self.callee.grpc_calls.clone().try_acquire_owned().ok()?;
@@ -271,7 +270,7 @@ impl Call<'_> {
         let revoked = self.revoked();
         tokio::spawn(async move {
             if let Ok(caller) = upgrade.await {
-                let relay = grpc::relay(Box::new(TokioIo::new(caller)), Box::new(program), head);
+                let relay = grpc::relay(Box::new(TokioIo::new(caller)), program, head);
                 drop(futures_util::future::select(relay, revoked).await);
             }
             drop(permit);

@@ -145,7 +145,8 @@ impl Caller {
         };
 
         let limit = idle_timeout(route.limits, true);
-        let call = grpc::send(Box::new(TokioIo::new(tunnel)), head.clone(), body);
+        let channel = grpc::connect(Box::new(TokioIo::new(tunnel))).await?;
+        let call = grpc::send(channel, head.clone(), body);
         let response = timeout(limit, call).await.map_err(|_| unanswered())??;
         Ok(Attempt::Response(
             response.map(|body| with_idle_timeout(body, limit)),

@@ -25,6 +25,8 @@ use super::message::refusal;
 /// The interval of HTTP/2 keepalive pings, which detect a peer whose host has failed.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A handle of an HTTP/2 connection, on which calls can be sent.
+pub(crate) type Channel = client::conn::http2::SendRequest<Body>;
 pub(crate) type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 pub(crate) fn is_grpc(request: &Parts) -> bool {
@@ -55,33 +57,43 @@ pub(crate) fn serve(stream: Box<dyn Stream>, handler: Handler) -> BoxFuture<'sta
         .boxed()
 }
 
-/// Sends one gRPC call over `stream` as a new HTTP/2 connection, and returns the response. `head` must have a path and
-/// a `Host`, as in HTTP/1.1. A failure of the connection is reported as an unknown outcome.
+/// Starts an HTTP/2 connection on `stream`. The connection ends with its last handle and its last call.
+pub(crate) async fn connect(stream: Box<dyn Stream>) -> Result<Channel, Problem> {
+    let handshake =
+        client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).boxed();
+    let (channel, connection) = handshake.await.map_err(|error| {
+        Problem::new(
+            Code::UnitUnavailable,
+            format!("cannot start HTTP/2: {}", chain(&error)),
+        )
+    })?;
+
+    tokio::spawn(connection);
+    Ok(channel)
+}
+
+/// Sends one gRPC call, and returns the response. `head` must have a path and a `Host`, as in HTTP/1.1. A failure of the
+/// connection is reported as an unknown outcome.
 pub(crate) async fn send(
-    stream: Box<dyn Stream>,
+    mut channel: Channel,
     mut head: Parts,
     body: Body,
 ) -> Result<Response<Incoming>, Problem> {
-    let failed = |error: hyper::Error| {
-        Problem::new(
-            Code::OutcomeUnknown,
-            format!("the gRPC call failed: {}", chain(&error)),
-        )
-    };
-
     head.uri = take_absolute_uri(&mut head)
         .ok_or_else(|| Problem::new(Code::RequestInvalid, "the request target must be a path"))?;
     head.version = Version::HTTP_2;
     head.headers
         .insert(header::TE, HeaderValue::from_static("trailers"));
 
-    let handshake =
-        client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).boxed();
-    let (mut sender, connection) = handshake.await.map_err(failed)?;
-    tokio::spawn(connection);
-
-    let response = sender.send_request(Request::from_parts(head, body)).boxed();
-    response.await.map_err(failed)
+    let response = channel
+        .send_request(Request::from_parts(head, body))
+        .boxed();
+    response.await.map_err(|error| {
+        Problem::new(
+            Code::OutcomeUnknown,
+            format!("the gRPC call failed: {}", chain(&error)),
+        )
+    })
 }
 
 fn take_absolute_uri(head: &mut Parts) -> Option<Uri> {
@@ -97,9 +109,9 @@ fn take_absolute_uri(head: &mut Parts) -> Option<Uri> {
 
 /// Relays the messages of one gRPC call from a caller to the program. The path and headers come from `head`, which has
 /// been authorized; the path and headers that the caller sends in HTTP/2 are ignored.
-pub(super) fn relay(
+pub(crate) fn relay(
     caller: Box<dyn Stream>,
-    program: Box<dyn Stream>,
+    program: Channel,
     head: Parts,
 ) -> BoxFuture<'static, ()> {
     let unused = Mutex::new(Some((program, head)));

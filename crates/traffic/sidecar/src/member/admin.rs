@@ -15,6 +15,7 @@ use dujiang_service::metrics::{self, MetricFamily};
 use dujiang_service::process::HEADER_REPORT;
 use dujiang_service::{disk_space::DiskSpace, lock};
 use serde_json::json;
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 
 use super::state::Member;
@@ -104,7 +105,7 @@ async fn scrape(State(admin): State<Admin>) -> Response {
         family
     };
 
-    let mut families = Metrics::new(member.volume.is_in_pod()).collect();
+    let mut families = Metrics::new(member.volume.is_in_pod(), Counter::default()).collect();
     families.push(gauge(
         "dujiang_sidecar_member_ready",
         "Whether a write through the member can commit",

@@ -1,0 +1,14 @@
+<!-- Only names the official client, whose version is given with -Dnacos.version. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>suite</groupId>
+  <artifactId>nacos-transcript</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>com.alibaba.nacos</groupId>
+      <artifactId>nacos-client</artifactId>
+      <version>${nacos.version}</version>
+    </dependency>
+  </dependencies>
+</project>
