@@ -1,27 +1,43 @@
 package standard
 
+# Every call compiles its pattern again, and a document can have thousands of properties. Each pattern therefore searches
+# all names at once, one name per line.
+names := concat("\n", [entry.name | some entry in input.properties])
+
+# An element of a list has the name of the list.
+names_ending_in(pattern) := {name | some name in regex.find_n(concat("", [`(?m)^.*(`, pattern, `)(\[[0-9]+\])*$`]), names, -1)}
+
 # A name that ends in `key` counts as a secret, as in sm4.key or mchKey, unless the key is known to be public or to identify data.
-is_secret_name(name) if {
-	regex.match(`(pass(word|wd|phrase)s?|pwd|(^|[.]|db|key|store|user)pass|secrets?|token|credentials?|salt|keys?|(^|[.])sk)[0-9]*$`, name)
-	not regex.match(`(cache|foreign|group|hash|header|idempotency|lock|message|partition|primary|pub|public|routing|sharding|sort)[.]?keys?$`, name)
-}
+secret_names := names_ending_in(`(pass(word|wd|phrase)s?|pwd|(^|[.]|db|key|store|user)pass|secrets?|token|credentials?|salt|keys?|(^|[.])sk)[0-9]*`)
+
+public_names := names_ending_in(`(cache|foreign|group|hash|header|idempotency|lock|message|partition|primary|pub|public|routing|sharding|sort)[.]?keys?`)
 
 violations contains {"message": sprintf("%s holds a secret", [property.path]), "path": property.path, "line": property.line} if {
+	count(secret_names) > 0
 	some property in input.properties
-
-	# An element of a list has the name of the list.
-	is_secret_name(regex.replace(property.name, `(\[[0-9]+\])+$`, ""))
+	secret_names[property.name]
+	property.value != ""
+	not public_names[property.name]
 
 	# Switches, file locations and encrypted values are not secrets.
-	not regex.match(`^(true|false|classpath:.*|file:.*|/.*[.](key|pem)|[{]cipher[}].*|ENC[(].*|@.*@)?$`, property.value)
+	not regex.match(`^(true|false|classpath:.*|file:.*|/.*[.](key|pem)|[{]cipher[}].*|ENC[(].*|@.*@)$`, property.value)
 }
 
+# Values are searched at once too. A value can have several lines, so NUL separates them.
+values := concat("\u0000", [entry.value | some entry in input.properties])
+
 violations contains {"message": sprintf("%s holds a secret", [property.path]), "path": property.path, "line": property.line} if {
+	contains(values, "PRIVATE KEY")
 	some property in input.properties
+	contains(property.value, "PRIVATE KEY")
 	regex.match(`-----BEGIN [A-Z0-9 ]*PRIVATE KEY`, property.value)
 }
 
+embedded_password := `://[^/:@\x00]*:[^/@\x00]+@|(^|\x00)jdbc:oracle:[a-z0-9]+:[^/@\x00]+/[^@\x00]+@|(^|[?&;, \x00])(password|pwd|(client)?secret|access_token)=["']?[^&;,"' \x00]`
+
 violations contains {"message": sprintf("%s contains a password", [property.path]), "path": property.path, "line": property.line} if {
+	some found in {trim_left(text, "\u0000") | some text in regex.find_n(embedded_password, lower(values), -1)}
 	some property in input.properties
-	regex.match(`://[^/:@]*:[^/@]+@|^jdbc:oracle:[a-z0-9]+:[^/@]+/[^@]+@|(^|[?&;, ])(password|pwd|(client)?secret|access_token)=["']?[^&;,"' ]`, lower(property.value))
+	contains(lower(property.value), found)
+	regex.match(embedded_password, lower(property.value))
 }

@@ -1,4 +1,4 @@
-version: 2
+version: 3
 level: must
 category: security
 scope: SpringConfig

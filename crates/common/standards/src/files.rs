@@ -348,7 +348,8 @@ fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subjec
     for project in dujiang_release::applications::split(text)? {
         let mut template = project.template();
         // The build of a Maven project supplies the command.
-        if template.command.is_empty() && template.processes.is_empty() {
+        let is_completed_by_build = template.command.is_empty() && template.processes.is_empty();
+        if is_completed_by_build {
             "java".clone_into(&mut template.command);
         }
 
@@ -363,6 +364,16 @@ fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subjec
             &json!({"spec": spec}),
             source,
         )?);
+
+        if is_completed_by_build
+            && template.probe.is_none()
+            && let Some(Subject {
+                facts: Ok(facts), ..
+            }) = subjects.last_mut()
+        {
+            facts["undecided_path"] = "spec.probe".into();
+            facts["gaps"] = json!(["the build chooses the readiness probe, and checks it"]);
+        }
     }
 
     Ok(subjects)

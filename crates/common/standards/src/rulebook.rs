@@ -309,7 +309,7 @@ impl Rulebook {
                 .find(|(path, waiver)| covers(path, waiver))
                 .map(|(name, _)| name.clone());
             let is_error = result.is_err();
-            let violations = result.unwrap_or_else(|cause| {
+            let mut violations = result.unwrap_or_else(|cause| {
                 vec![Violation {
                     message: format!("the rule cannot be evaluated: {cause}"),
                     not_examined: true,
@@ -317,7 +317,12 @@ impl Rulebook {
                 }]
             });
 
-            let outcome = outcome_of(&violations, waiver.is_some(), input["is_partial"] == true);
+            // A field that the build has yet to fill in neither passes nor fails.
+            let reported = violations.len();
+            violations.retain(|violation| input["undecided_path"] != violation.path);
+            let is_partial = input["is_partial"] == true || violations.len() < reported;
+
+            let outcome = outcome_of(&violations, waiver.is_some(), is_partial);
             report.checks += 1;
             report.score.count(outcome);
             if spec.enforcement > Enforcement::Audit {

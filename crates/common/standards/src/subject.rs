@@ -179,6 +179,11 @@ impl Subject {
             subjects.extend(migrations.map(parse));
         } else if document.kind == ConfigSpec::KIND {
             for (key, text) in spec["documents"].as_object().into_iter().flatten() {
+                // A write is judged by the documents that it changes. The scan has no `old`, and checks all documents.
+                if old.is_some_and(|old| old.spec["documents"][key] == *text) {
+                    continue;
+                }
+
                 subjects.extend(Self::stored_document(
                     name,
                     key,

@@ -158,7 +158,9 @@ pub async fn input_of_resource(
     // No rule reads the earlier versions of a configuration, which are most of its size.
     if document.kind == ConfigSpec::KIND {
         document.status.take();
-        old = None;
+        if let Some(old) = &mut old {
+            old.status.take();
+        }
     }
 
     let scope = document.inner_scope();
