@@ -189,6 +189,16 @@ await runSteps({
     await submit();
     assert.deepEqual((await read('configs/loans')).spec.values, { 'loan.limit': '500000' });
 
+    await button('添加共享配置文件…').click();
+    await page.getByRole('dialog').getByLabel('配置 ID').fill('common.yaml');
+    await page.getByRole('dialog').getByLabel('内容').fill('password: a-secret');
+    await button('保存文件').click();
+    await page.getByText('第 1 行含有密码').waitFor();
+    await checkPage('tenant-document');
+    await page.getByRole('dialog').getByLabel('内容').fill('limit: 5');
+    await button('保存文件').click();
+    await page.getByText('common.yaml', { exact: true }).waitFor();
+
     await button('编辑密钥…').click();
     await addEntry(1, 'sms-key', 'a-secret');
     await submit();

@@ -25,6 +25,7 @@
       getOptional<Config>(apiPath('configs', name)),
       getOptional<Secret>(apiPath('secrets', name)),
       getOptional<Config>(apiPath('configs', siblingId(name, SHARED_CONFIG))),
+      getOptional<Secret>(apiPath('secrets', siblingId(name, SHARED_CONFIG))),
     ]);
   const settings = new Query<Awaited<ReturnType<typeof fetchSettings>>>();
   const onsaved = () => settings.load(fetchSettings);
@@ -47,7 +48,7 @@
 
 <ErrorMessage problem={settings.problem} />
 {#if application && settings.value}
-  {@const [config, secret, shared] = settings.value}
+  {@const [config, secret, shared, sharedSecret] = settings.value}
   {@const template = { metadata: { name: application.metadata.name, scope: application.metadata.scope ?? '' } }}
   {@const editsVariables = isEditable('applications', 'env', application)}
   <Section title={text.title}>
@@ -57,8 +58,11 @@
     {@render entries(text.title, text.note, config?.spec.values)}
   </Section>
   {#if !application.spec.sdk}
+    {@const metadata = { ...template.metadata, name: SHARED_CONFIG }}
     <ConfigDocuments config={config ?? undefined} metadata={template.metadata} {onsaved} />
-    <ConfigDocuments config={shared ?? undefined} metadata={{ ...template.metadata, name: SHARED_CONFIG }} {onsaved} />
+    <ConfigDocuments config={shared ?? undefined} {metadata} {onsaved}>
+      <EditButton label={text.editSharedSecrets} plural="secrets" resource={sharedSecret ?? undefined} only={['secrets']} template={{ metadata }} {onsaved} />
+    </ConfigDocuments>
   {/if}
   <Section title={t().nav.secrets}>
     {#snippet aside()}

@@ -5,6 +5,7 @@ import os
 import queue
 import socket
 import unittest
+import zipfile
 from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
 from pathlib import Path
@@ -265,6 +266,23 @@ class Contract(RuntimeTestCase):
         dujiang("config", "document", "set", "stock", file)
         wait_for("the document", lambda: document(stock()).get("content"), lambda seen: seen == file.read_text())
         self.assertEqual(document(caller)["errorCode"], 300)
+
+    def test_imported_documents_arrive_unchanged_and_hide_their_secrets(self):
+        application, password = stock(), unique("hidden")
+        texts = {"stock-prod.yml": f"# 库存\r\npassword: '{password}'\r\n", "common.properties": f"cache=redis://:{password}@localhost"}
+        export = application.directory / "export.zip"
+        self.addCleanup(export.unlink)
+        with zipfile.ZipFile(export, "w", zipfile.ZIP_DEFLATED) as archive:
+            for data_id, text in texts.items():
+                archive.writestr(f"SHOP/{data_id}", text)
+
+        plan = json.loads(dujiang("config", "import", export, "-o", "json"))["documents"]
+        self.assertEqual([document["owner"] for document in plan], ["shared-config", "stock"])
+        for data_id, text in texts.items():
+            fields = {"dataId": data_id, "group": "SHOP"}
+            wait_for(data_id, lambda: application.invoke("nacos", kind="ConfigQueryRequest", fields=fields).get("content"), lambda seen: seen == text)
+        for command in [("get", "configs"), ("get", "secrets"), ("audit", "list")]:
+            self.assertNotIn(password, dujiang(*command, "-o", "json"))
 
     # Services, settings, outbox and jobs
 

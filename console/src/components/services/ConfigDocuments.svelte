@@ -1,6 +1,6 @@
 <!-- The documents of one configuration, which Nacos clients read, with buttons to change them. -->
 <script lang="ts">
-  import type { ComponentProps } from 'svelte';
+  import type { ComponentProps, Snippet } from 'svelte';
   import { isPermitted } from '../../api/permissions.svelte';
   import { t } from '../../i18n/index.svelte';
   import { SHARED_CONFIG } from '../../model/application';
@@ -9,7 +9,7 @@
   import Table from '../ui/Table.svelte';
   import DocumentDialog from './DocumentDialog.svelte';
 
-  let owner: Pick<ComponentProps<typeof DocumentDialog>, 'config' | 'metadata' | 'onsaved'> = $props();
+  let { children, ...owner }: Pick<ComponentProps<typeof DocumentDialog>, 'config' | 'metadata' | 'onsaved'> & { children?: Snippet } = $props();
 
   const { fields, config: text } = $derived(t());
   const isShared = $derived(owner.metadata.name === SHARED_CONFIG);
@@ -20,6 +20,7 @@
 <Section {title}>
   {#snippet aside()}
     <div class="toolbar">
+      {@render children?.()}
       <ActionButton label={isShared ? text.addSharedDocument : text.addDocument} {permission}>
         {#snippet dialog(onclose)}<DocumentDialog {...owner} {onclose} />{/snippet}
       </ActionButton>

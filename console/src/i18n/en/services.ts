@@ -88,6 +88,7 @@ export const messages = {
     referenceNote: 'Store a password as a secret, and write $(secret.KEY) in its place.',
     restores: (key: string) => `Restores ${key}, with the current values of its secrets`,
     removes: (key: string) => `Removes ${key}`,
+    editSharedSecrets: 'Edit shared secrets',
     editSecrets: 'Edit secrets',
     secretsNote: 'Values are stored encrypted. They can be replaced, but not displayed.',
     editVariables: 'Edit variables',

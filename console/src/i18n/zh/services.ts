@@ -88,6 +88,7 @@ export const messages = {
     referenceNote: '请将密码保存为密钥，并在文件中用 $(secret.KEY) 引用。',
     restores: (key: string) => `恢复 ${key}，其密钥保持当前值`,
     removes: (key: string) => `移除 ${key}`,
+    editSharedSecrets: '编辑共享密钥',
     editSecrets: '编辑密钥',
     secretsNote: '密钥加密保存，只能替换，不能查看。',
     editVariables: '编辑环境变量',
