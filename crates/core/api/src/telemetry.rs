@@ -28,8 +28,8 @@ pub const RESOURCE_LABELS: [(&str, &str); 5] = [
     ("pipeline", "pipelines"),
     ("unit", "units"),
 ];
-/// The values of the `process` label that name the platform's own processes. An application cannot have any of these
-/// names.
+/// The values of the `process` label that name the platform's own processes. No application has one of these
+/// values as its id.
 pub const PLATFORM_PROCESSES: [&str; 13] = [
     "agent",
     "alertmanager",

@@ -205,11 +205,15 @@ impl Kind for ApplicationSpec {
 /// Validates the name of an application, or of a service, whose application has the same name.
 pub(super) fn validate_name(metadata: &ObjectMeta, errors: &mut FieldErrors) {
     let name = metadata.name.as_str();
-    if RESERVED_NAMES
+    let is_reserved = RESERVED_NAMES
         .split(' ')
         .chain(PLATFORM_PROCESSES)
-        .any(|reserved| reserved == name)
-    {
+        .any(|reserved| reserved == name);
+
+    // Many Spring Cloud systems have a module named `gateway`. Logs and metrics carry an application's id, which equals
+    // the name only in the built-in environment.
+    let is_tenant_gateway = name == "gateway" && !metadata.scope.is_built_in();
+    if is_reserved && !is_tenant_gateway {
         errors.add(
             "metadata.name",
             format!("`{name}` is a reserved name; use for example `my-{name}`"),

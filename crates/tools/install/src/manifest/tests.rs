@@ -156,6 +156,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("command: sh", "command: dujiang-bnak", 1, "spec.command", "`dujiang-bnak` was not found"),
     ("command: sh", "command: ./target/bank", 1, "spec.command", "use an absolute path"),
     ("data_centers: [chengdu-1, chengdu-2, guiyang-1]", "data_centers: [chengdu-1, chengdu-2]", 3, "spec.replicas", "does not run in guiyang-1"),
+    ("name: bank", "name: gateway", 6, "metadata.name", "reserved name"),
     ("name: bank", "name: postgres", 6, "metadata.name", "reserved name"),
     ("prefix: /v1/accounts/", "prefix: v1/accounts/", 1, "spec.routes[1].prefix", "must start with '/'"),
     ("prefix: /v1/customers/", "prefix: /v1/", 7, "spec.routes[1].prefix", "`/v1/` matches first"),
