@@ -73,7 +73,7 @@ def signed_report(release):
 def process_ids(scope):
     """The running sidecars, caches and database guards of `checkout` in an environment, according to the kernel."""
     name = cluster.id_of("application", f"{scope}/checkout")
-    recorded = (json.loads(path.read_text()) for path in DATA.glob(f"hosts/*/run/*{name}*.json") if path.suffixes == [".json"])
+    recorded = (json.loads(path.read_text()) for path in DATA.glob(f"dc/*/run/*{name}*.json") if path.suffixes == [".json"])
     return {record["pid"] for record in recorded if Path(f"/proc/{record['pid']}/cwd").exists()}
 
 
@@ -198,7 +198,7 @@ def stateful():
     with undisturbed_neighbor():
         output = member().run("app", "drill", "till", "--load", DRILL["load"], "--check", DRILL["check"])
 
-    for expected in "singleton/till", f"{cluster.id_of('application', 'till')}-cache", cluster.id_of("application", "registry"):
+    for expected in "singleton/till", "till-cache", "registry-0", "survived the loss":
         assert expected in output, expected
 
 
