@@ -20,7 +20,7 @@ use crate::metrics::is_own_metric;
 /// The most series of one instance. Each bucket of a histogram is a series.
 pub(super) const SERIES_MAX: usize = 10_000;
 /// The most data points of one metric, so that one metric with an unbounded attribute leaves room for the others.
-pub(super) const POINTS_PER_METRIC_MAX: usize = 200;
+pub(super) const POINTS_PER_METRIC_MAX: usize = 500;
 const TEXT_BYTES_MAX: usize = 4 << 20;
 const BUCKETS_MAX: usize = 64;
 /// How long a series is served after its last export. OpenTelemetry's default interval of 60 s fits into this time.
