@@ -84,6 +84,8 @@ struct Inner {
     /// Whether the gateway has announced that this instance is a stable one, and not a canary. Only a stable instance
     /// accepts direct calls and runs the outbox relay.
     is_stable: AtomicBool,
+    /// Whether a Dubbo provider has ever shown that it also has a web server. Its Dubbo port alone then does not make it ready.
+    has_web_server: AtomicBool,
 }
 
 /// Keeps the samples of a program's metrics whose names have no prefix that is reserved for the platform.
@@ -178,6 +180,7 @@ impl Upstream {
             metrics_path,
             metrics,
             is_stable: AtomicBool::new(false),
+            has_web_server: AtomicBool::new(false),
         }))
     }
 
@@ -230,8 +233,19 @@ impl Upstream {
         let Some((protocol, port)) = provider else {
             return self.ping_port().await;
         };
-        if port != self.0.port && self.ping_port().await.is_ok() {
-            return Ok(());
+
+        if port != self.0.port {
+            let result = self.ping_port().await;
+            let is_web_server =
+                result.is_ok() || lock(&self.0.context.registrations).has_web_server();
+            if self
+                .0
+                .has_web_server
+                .fetch_or(is_web_server, Ordering::Relaxed)
+                || is_web_server
+            {
+                return result;
+            }
         }
 
         let has_replied = match protocol {

@@ -202,6 +202,16 @@ impl Registrations {
         &self.providers
     }
 
+    /// Whether Spring Cloud has registered the program, which means that the program has a web server.
+    pub(crate) fn has_web_server(&self) -> bool {
+        self.instances.iter().any(|(service, instances)| {
+            !service.contains(':')
+                && instances
+                    .iter()
+                    .any(|instance| !instance.metadata.contains_key(ENDPOINTS_KEY))
+        })
+    }
+
     /// The port on which the program serves `interface`. The error lets a gateway try another instance.
     pub(crate) fn port(&self, protocol: Protocol, interface: &str) -> Result<u16, Problem> {
         let serves = |provider: &&Provider| {

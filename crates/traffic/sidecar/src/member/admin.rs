@@ -14,8 +14,8 @@ use dujiang_service::http::Server;
 use dujiang_service::metrics::{self, MetricFamily};
 use dujiang_service::process::HEADER_REPORT;
 use dujiang_service::{disk_space::DiskSpace, lock};
-use serde_json::json;
 use prometheus_client::metrics::counter::Counter;
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::state::Member;

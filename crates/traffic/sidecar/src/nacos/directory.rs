@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use dujiang_routing::discovery::Callees;
+use dujiang_routing::discovery::{Callee, Callees};
 use dujiang_types::{Code, Problem};
 
 use crate::registrations::{
@@ -65,9 +65,15 @@ impl Directory {
     }
 
     /// Records the answer of `callee` to a lookup of its Dubbo interfaces.
-    pub(super) fn set_providers(&mut self, callee: &str, listed: Vec<Provider>, now: Instant) {
-        if !self.callees.contains_key(callee) {
+    pub(super) fn set_providers(&mut self, callee: &str, mut listed: Vec<Provider>, now: Instant) {
+        let Some(Callee { is_neighbor, .. }) = self.callees.get(callee) else {
             return;
+        };
+
+        // A program can register any interface. An application of another environment could thus receive the calls that
+        // are meant for another callee, unless the consumer has named that application as the interface's group.
+        if !is_neighbor && self.endpoints.len() > 1 {
+            listed.retain(|provider| provider.service.rsplit(':').next() == Some(callee));
         }
 
         let providers = self.providers.entry(callee.to_owned()).or_default();
@@ -111,22 +117,11 @@ impl Directory {
 
     fn provider_instances(&self, service: &str) -> Result<Vec<Instance>, Problem> {
         let range = (service.to_owned(), Protocol::Dubbo)..=(service.to_owned(), Protocol::Triple);
-        let owners = self
+        let owners: Vec<_> = self
             .providers
             .iter()
-            .filter(|(_, providers)| providers.range(range.clone()).next().is_some());
-        let (mut owners, foreign): (Vec<_>, Vec<_>) =
-            owners.partition(|(name, _)| self.callees[*name].is_neighbor);
-
-        // Any application can register any interface. An application of another environment must not receive the calls
-        // that are meant for a callee which has merely not answered yet.
-        if owners.is_empty()
-            && self
-                .callees_with_sidecars()
-                .all(|name| self.providers.contains_key(name))
-        {
-            owners = foreign;
-        }
+            .filter(|(_, providers)| providers.range(range.clone()).next().is_some())
+            .collect();
 
         match owners[..] {
             [] => Ok(Vec::new()),
@@ -165,8 +160,6 @@ fn provider_instance(provider: &Provider, endpoints: Endpoints) -> Instance {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_routing::discovery::Callee;
-
     use super::*;
 
     const PRICING: &str = "providers:shop.Pricing::";
@@ -243,8 +236,16 @@ mod tests {
         let now = Instant::now();
         let mut directory = directory(&["pricing", "stock", "foreign"]);
 
-        directory.set_providers("foreign", providers(PRICING), now);
+        let own_group = "providers:shop.Pricing::foreign";
+        directory.set_providers("pricing", Vec::new(), now);
+        directory.set_providers("stock", Vec::new(), now);
+        directory.set_providers(
+            "foreign",
+            [providers(PRICING), providers(own_group)].concat(),
+            now,
+        );
         assert_eq!(port(&directory, PRICING), None);
+        assert_eq!(port(&directory, own_group), Some(3));
 
         directory.set_providers("pricing", providers(PRICING), now);
         assert_eq!(port(&directory, PRICING), Some(1));
