@@ -4,13 +4,13 @@
 //! and so run code in the later runs. Pipelines therefore share a workspace only if the same people decide what they run.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_artifact::sha256;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, WEBHOOK_SECRET};
 use serde_json::json;
 
+use crate::keys::DeliveryKeys;
 use crate::source;
 use crate::support::is_production;
 
@@ -87,7 +87,6 @@ pub(crate) async fn shared(
     let uid = cache
         .document(plural, &scope.id())
         .map(|document| document.metadata.uid.clone());
-    Ok(Some(sha256(
-        json!([scope, uid, writers]).to_string().as_bytes(),
-    )))
+    let identity = json!([scope, uid, writers]).to_string();
+    Ok(Some(DeliveryKeys::of(cluster).workspace_name(&identity)))
 }

@@ -224,7 +224,11 @@ impl Run<'_> {
         packaged?;
 
         // A step with `throwaway` tests one application, so each application must run the step itself.
-        if applications.len() > 1 && steps.iter().all(|step| !step.throwaway) {
+        // An application with an image has skipped the installation of dependencies.
+        if applications.len() > 1
+            && project.image.is_none()
+            && steps.iter().all(|step| !step.throwaway)
+        {
             tree.packaged.insert(project.name.to_string());
             tree.save(&self.work)?;
         }

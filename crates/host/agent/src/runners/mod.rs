@@ -21,7 +21,7 @@ use dujiang_service::sandbox::Sandbox;
 use dujiang_service::shares::{Capacity, Shares, Slot};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
-use dujiang_types::{AppId, OperationId, Scope};
+use dujiang_types::{AppId, OperationId, Scope, ScopeLevel};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -40,6 +40,8 @@ const RETAINED: usize = 30;
 const SHARED_DIR: &str = ".workspaces";
 /// How long a shared workspace is kept after its last run.
 const SHARED_RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
+/// The most shared workspaces that a host keeps for one tenant.
+const SHARED_PER_TENANT: usize = 16;
 const LOG_PART_BYTES: u64 = 256 << 10;
 
 /// A run in progress, which has its pipeline's directory and its workspace to itself.
@@ -112,17 +114,26 @@ impl Builds {
         fs::write(marker, owner)
     }
 
-    /// Marks a shared workspace as used now, and discards the shared workspaces whose retention has ended.
+    /// Marks a shared workspace as used now, and discards the shared workspaces whose retention has ended, and
+    /// the least recently used workspaces of a tenant that has too many. A workspace is named `DIGEST.TENANT`.
     fn renew_shared(&self, workspace: &Path) -> io::Result<()> {
         fs::create_dir_all(workspace)?;
         File::open(workspace)?.set_modified(std::time::SystemTime::now())?;
 
+        let mut of_tenant = Vec::new();
         for entry in fs::read_dir(self.dir.join(SHARED_DIR))? {
             let entry = entry?;
             let idle = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
             if idle > SHARED_RETENTION {
                 Trash::within(&self.dir).discard(&entry.path())?;
+            } else if entry.path().extension() == workspace.extension() {
+                of_tenant.push((idle, entry.path()));
             }
+        }
+
+        of_tenant.sort();
+        for (_, surplus) in of_tenant.iter().skip(SHARED_PER_TENANT) {
+            Trash::within(&self.dir).discard(surplus)?;
         }
 
         Ok(())
@@ -210,8 +221,13 @@ impl Builds {
     ) -> io::Result<bool> {
         let dir = self.run_dir(pipeline, run);
         let pipeline_dir = self.dir.join(pipeline.as_str());
+        let tenant = request.scope.truncate(ScopeLevel::Tenant);
         let workspace = match &request.workspace {
-            Some(shared) => self.dir.join(SHARED_DIR).join(shared),
+            Some(shared) => self
+                .dir
+                .join(SHARED_DIR)
+                .join(shared)
+                .with_extension(tenant.name()),
             None => pipeline_dir.clone(),
         };
 

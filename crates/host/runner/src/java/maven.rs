@@ -17,14 +17,15 @@ const SCRIPT: &str = r#"
 command -v mvn >/dev/null || { echo "the host has no Maven; an operator must run scripts/install-deps java"; exit 1; }
 exec bash -o pipefail -c 'mvn "$@" 2>&1 | tee "$TMPDIR/maven.log"' mvn"#;
 
-/// The step that builds the modules of all `applications` in `dir`. `None` without a `pom.xml`, and if each application
+/// The step that builds the modules of all `applications` in `dir`. `None` without a `pom.xml`, and if each Java application
 /// has its own `build` command, an image or a ready archive.
 pub(crate) fn step(applications: &[Project], dir: &Path) -> Option<BuildStep> {
     let needs_maven = |project: &&Project| {
         let module = dir.join(project.module.as_deref().unwrap_or_default());
         let archive = project.java.as_ref().and_then(|java| java.archive.as_ref());
         let is_ready = archive.is_some_and(|name| !name.starts_with("target/"));
-        project.build.is_none()
+        project.java.is_some()
+            && project.build.is_none()
             && project.image.is_none()
             && !is_ready
             && module.join(POM_FILE).is_file()

@@ -193,7 +193,7 @@ fn probe_is_omitted_where_it_could_be_refused() {
 #[test]
 fn maven_builds_all_modules_in_one_step() {
     let dir = tempfile::tempdir().unwrap();
-    for name in ["a/pom.xml", "b/c/pom.xml", "a/ready.jar"] {
+    for name in ["pom.xml", "a/pom.xml", "b/c/pom.xml", "a/ready.jar"] {
         write(dir.path(), name, "");
     }
 
@@ -208,6 +208,7 @@ fn maven_builds_all_modules_in_one_step() {
     );
 
     for fields in [
+        "command: [own]",
         "module: a, build: make",
         "module: a, java: {archive: ready.jar}",
     ] {
