@@ -26,8 +26,19 @@ const CPU_OVERCOMMIT: u32 = 10;
 
 /// The key of an environment variable in the workload's Secret. The kubelet reads the Secret at each container start,
 /// so changing a value does not replace any Pod.
-pub(crate) fn variable_key(index: usize) -> String {
-    format!("variable-{index}")
+///
+/// The key depends only on the name, so that a new variable cannot change what an existing Pod reads. Bytes that a key
+/// cannot contain are escaped.
+pub(crate) fn variable_key(name: &str) -> String {
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || byte == b'_' {
+            char::from(byte).to_string()
+        } else {
+            format!("-{byte:02x}")
+        }
+    };
+
+    format!("env.{}", name.bytes().map(escape).collect::<String>())
 }
 
 /// Builds the program's container, whose variables come from the Secret named `secret`.
@@ -51,14 +62,14 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
 
     command.extend_from_slice(&invocation.args);
 
-    let variable = |(index, name): (usize, &String)| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": variable_key(index)}}});
+    let variable = |name: &String| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": variable_key(name)}}});
     let mut container = container(
         PROGRAM_CONTAINER,
         template.image.as_deref().unwrap_or_default(),
         PROGRAM_UID,
         &command,
     );
-    container["env"] = invocation.env.keys().enumerate().map(variable).collect();
+    container["env"] = invocation.env.keys().map(variable).collect();
     container["volumeMounts"] = mounts.into();
 
     // The sidecar decides whether the program is hung.

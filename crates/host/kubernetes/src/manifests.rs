@@ -226,9 +226,8 @@ impl DesiredState {
         let invocation = workload.pod_invocation().unwrap_or_default();
         let variables = invocation
             .env
-            .values()
-            .enumerate()
-            .map(|(index, value)| (variable_key(index), value));
+            .iter()
+            .map(|(name, value)| (variable_key(name), value));
         let secrets: BTreeMap<String, &String> = workload
             .credentials
             .iter()

@@ -14,9 +14,7 @@ use dujiang_launcher::{INSTALL_DIR, PROGRAM_FILE, PROGRAM_UID, installed_command
 use dujiang_types::HostId;
 use serde_json::{Value, json};
 
-use crate::containers::{
-    LAUNCHER_CONTAINER, POD_PORT, SIDECAR_MEMORY_MIB, SIDECAR_UID, container,
-};
+use crate::containers::{LAUNCHER_CONTAINER, POD_PORT, SIDECAR_MEMORY_MIB, SIDECAR_UID, container};
 use crate::workload::Workload;
 
 /// The label of a `PersistentVolumeClaim` with the UID of the member's application.
