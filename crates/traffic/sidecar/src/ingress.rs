@@ -630,10 +630,17 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
         return ([(HEADER_PROGRAM_BUSY, "1")], problem_response(&problem)).into_response();
     }
 
-    let response = upstream
-        .forward(request)
-        .await
-        .unwrap_or_else(|problem| problem_response(&problem));
+    let is_for_dubbo = request.headers().contains_key(HEADER_PROTOCOL);
+    let response = match upstream.forward(request).await {
+        Ok(response) => response,
+        // The gateway must try another instance, but must not eject this instance. Otherwise one caller's Dubbo calls could
+        // take an application without Dubbo out of service.
+        Err(problem) if is_for_dubbo && problem.platform_code() == Some(Code::UnitUnavailable) => {
+            tracing::warn!(%problem, "cannot deliver a Dubbo call");
+            ([(HEADER_PROGRAM_BUSY, "1")], problem_response(&problem)).into_response()
+        }
+        Err(problem) => problem_response(&problem),
+    };
     upstream
         .0
         .metrics

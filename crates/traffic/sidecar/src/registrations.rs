@@ -212,7 +212,8 @@ impl Registrations {
         })
     }
 
-    /// The port on which the program serves `interface`. The error lets a gateway try another instance.
+    /// The port on which the program serves `interface`. If the program has registered no interface yet, the
+    /// error lets a gateway try another instance.
     pub(crate) fn port(&self, protocol: Protocol, interface: &str) -> Result<u16, Problem> {
         let serves = |provider: &&Provider| {
             provider.protocol == protocol
@@ -229,8 +230,13 @@ impl Registrations {
             .map(|provider| provider.port)
             .ok_or_else(|| {
                 let protocol = protocol.as_str();
+                let code = if self.providers.is_empty() {
+                    Code::UnitUnavailable
+                } else {
+                    Code::RouteUnknown
+                };
                 Problem::new(
-                    Code::UnitUnavailable,
+                    code,
                     format!(
                         "the application has not registered {interface} for the protocol {protocol}"
                     ),
@@ -429,12 +435,7 @@ mod tests {
                 .unwrap(),
             50051
         );
-        assert!(
-            registrations
-                .port(Protocol::Dubbo, "shop.Pricing")
-                .unwrap_err()
-                .is_not_executed()
-        );
+        assert!(registrations.port(Protocol::Dubbo, "shop.Pricing").is_err());
         assert_eq!(
             json!(registrations.providers()),
             json!([{"service": "providers:shop.Pricing:1.0:", "protocol": "tri", "parameters": {"retries": "0"}}])
