@@ -60,6 +60,9 @@ class Shop:
         if len(self.data_centers) == 1:
             replace(project / "dujiang.yaml", "\napplications:", f"data_centers: [{HOME}]\napplications:")
             replace(project / "dujiang.yaml", "database: true", "database: { durability: asynchronous }")
+        else:
+            # The Java agent doubles the CPU time of a start, and twelve JVMs share this machine.
+            replace(project / "dujiang.yaml", "opentelemetry: true", "opentelemetry: false")
         return project
 
     def send_order(self, dc=HOME, headers=None):
@@ -186,6 +189,12 @@ def moves(shop):
             load.wait_for_requests()
 
 
+def ready_applications(dc):
+    """The names of the applications that have a ready instance in the data center."""
+    instances = json.loads(dujiang("status", "-o", "json"))["agents"][dc]["instances"]
+    return {name.partition("--")[0] for name, instance in instances.items() if "--" in name and instance["ready"]}
+
+
 def loss(shop):
     """Both primaries, a Kafka broker and a third of the JVMs are killed. The orders are checked before the data center returns."""
     lost = home_of("orders")
@@ -201,7 +210,7 @@ def loss(shop):
             shop.wait_for_orders()
             shop.verify()
 
-        dujiang("wait", "applications", "--for", "condition=Ready", "--timeout", "5m")
+        wait_for(f"the JVMs in {lost}", lambda: ready_applications(lost), set(APPLICATIONS).issubset, RECOVERY_TIMEOUT)
         shop.gateways = DATA_CENTERS
 
     with shop.in_use():
@@ -344,7 +353,7 @@ PHASES = {phase.__name__: phase for phase in [deploy, configuration, redeploy, f
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--small", action="store_true", help="the shop runs in one data center, which rules out `moves` and `loss`")
+    parser.add_argument("--small", action="store_true", help="one data center with the Java agent, which `trace`, `secrets` and `cohort` need")
     parser.add_argument("phases", nargs="+", choices=PHASES)
     arguments = parser.parse_args()
 
