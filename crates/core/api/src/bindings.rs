@@ -194,12 +194,7 @@ impl Ports {
 
     /// The environment variables of an application's program, such as `PORT` and `DATABASE_URL`. `token` authenticates
     /// the program to its sidecar, and `dir` holds the configuration and secrets files.
-    pub fn environment(
-        &self,
-        name: &str,
-        token: &str,
-        dir: &str,
-    ) -> BTreeMap<String, String> {
+    pub fn environment(&self, name: &str, token: &str, dir: &str) -> BTreeMap<String, String> {
         let Self {
             program,
             database,
@@ -255,10 +250,7 @@ impl Ports {
                 service.as_str().to_uppercase().replace('-', "_")
             );
             [
-                (
-                    format!("{prefix}_URL"),
-                    format!("http://127.0.0.1:{port}"),
-                ),
+                (format!("{prefix}_URL"), format!("http://127.0.0.1:{port}")),
                 (format!("{prefix}_ADDRESS"), format!("127.0.0.1:{port}")),
                 (format!("{prefix}_AUTHORITY"), service.to_string()),
             ]
