@@ -2,8 +2,9 @@
 
 use dujiang_api::documents::BYTES_MAX;
 use dujiang_harness::approvals::approve_as_another;
+use dujiang_harness::browser::signed_in;
 use dujiang_harness::fake_hosts;
-use dujiang_harness::server::{TestServer, problem};
+use dujiang_harness::server::{DEADLINE, TestServer, problem};
 use dujiang_harness::tenants::{id, make_cloud};
 use dujiang_pki::ApplicationKeys;
 use dujiang_types::AppId;
@@ -58,16 +59,22 @@ async fn shared_documents_stay_in_their_environment() {
             .await;
         hosts.tick(&server).await;
 
-        let assignment = hosts.assignment("a").await;
+        let platform_secret = server.ca.keys().current().secret(KeyName::PlatformSecret);
+        let delivered = async {
+            loop {
+                let assignment = hosts.assignment("a").await;
+                let keys =
+                    ApplicationKeys::of(&platform_secret, &assignment.applications[&own].metadata);
+                let secrets = keys.decrypt_all(&assignment.shared_documents[&own].secrets);
+                if json!(secrets) == json!({"used": password}) {
+                    break assignment;
+                }
+            }
+        };
+
+        let assignment = tokio::time::timeout(DEADLINE, delivered).await.unwrap();
         assert!(assignment.applications.contains_key(&other));
         assert_eq!(Vec::from_iter(assignment.shared_documents.keys()), [&own]);
-
-        let platform_secret = server.ca.keys().current().secret(KeyName::PlatformSecret);
-        let keys = ApplicationKeys::of(&platform_secret, &assignment.applications[&own].metadata);
-        assert_eq!(
-            json!(keys.decrypt_all(&assignment.shared_documents[&own].secrets)),
-            json!({"used": password})
-        );
 
         let copied = server
             .try_put(
@@ -125,7 +132,7 @@ async fn admission_checks_documents_and_keeps_them_for_older_clients() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
 async fn largest_documents_can_be_approved_and_keep_a_previous_version() {
-    let server = TestServer::paused().await;
+    let mut server = TestServer::paused().await;
     make_cloud(&server).await;
     server
         .put(
@@ -133,6 +140,9 @@ async fn largest_documents_can_be_approved_and_keep_a_previous_version() {
             &json!({"spec": {"zone": "internal"}}),
         )
         .await;
+
+    let console = server.open_console().await;
+    signed_in(&server, console, "li", &["approver"]).await;
 
     let path = format!("{SHARED}?scope=emei/web/live");
     let text = |version: u8| format!("a: {version} #{}", "\"".repeat(BYTES_MAX / 2 - 32));

@@ -210,6 +210,17 @@ impl FakeHosts {
             fresh.apply(watch.next().await.unwrap().json().unwrap());
 
             let patched = host.assignment().unwrap_or_default();
+
+            // Each watch encrypts shared secrets with its own nonces, so the host's ciphertexts are returned.
+            for (id, shared) in &mut fresh.shared_documents {
+                if let Some(held) = patched.shared_documents.get(id)
+                    && held.documents == shared.documents
+                    && held.secrets.keys().eq(shared.secrets.keys())
+                {
+                    shared.clone_from(held);
+                }
+            }
+
             if *patched == fresh {
                 return fresh;
             }
