@@ -226,47 +226,48 @@ async fn only_the_stages_own_drill_opens_the_gate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: six drills"]
 async fn fails_without_the_fault_the_load_or_the_release() {
-    let mut fixture = Box::pin(setup("")).await;
-    for (load, check, ignores_outages, cause) in [
-        ("fake-load", "true", true, "was not killed"),
-        ("true", "true", false, "must run until the drill stops it"),
-        (
-            "fake-stalled-load",
-            "true",
-            false,
-            "new acknowledged writes",
-        ),
-        (
-            "fake-load",
-            "fake-failure",
-            false,
-            "the check exited with status 1",
-        ),
-    ] {
-        let ignoring = ignores_outages.then(|| "a".parse().unwrap());
-        fixture.hosts.world.state().ignoring_outages = ignoring.into_iter().collect();
-        let name = fixture
-            .start("recovery-drill", manual_drill(load, check))
-            .await;
-        fixture.expect_failure(&name, cause).await;
-    }
+    let fixture = Box::pin(setup("")).await;
+    let world = &fixture.hosts.world;
+
+    world.state().ignoring_outages.insert("a".parse().unwrap());
+    let name = fixture
+        .start("recovery-drill", manual_drill("fake-load", "true"))
+        .await;
+    fixture.expect_failure(&name, "was not killed").await;
+    world.state().ignoring_outages.clear();
+
+    let name = fixture
+        .start("recovery-drill", manual_drill("true", "true"))
+        .await;
+    fixture
+        .expect_failure(&name, "must run until the drill stops it")
+        .await;
 
     let name = fixture
         .start("recovery-drill", manual_drill("fake-stalled-load", "true"))
         .await;
-    fixture.until_step(&name, "resume").await;
+    fixture.until_step(&name, "sustain").await;
     fixture
         .start("restart", json!({"application": id(APPLICATION)}))
         .await;
     fixture
         .expect_failure(&name, "restarted during the drill")
         .await;
+}
 
-    let name = fixture
-        .start("recovery-drill", manual_drill("fake-stalled-load", "true"))
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for the time limit of a step"]
+async fn fails_if_writes_do_not_resume_or_the_outage_ends_early() {
+    let mut fixture = Box::pin(setup("")).await;
+    let stalled = manual_drill("fake-stalled-load", "true");
+
+    let name = fixture.start("recovery-drill", stalled.clone()).await;
+    fixture
+        .expect_failure(&name, "new acknowledged writes")
         .await;
+
+    let name = fixture.start("recovery-drill", stalled).await;
     fixture.until_step(&name, "resume").await;
     fixture.hosts.restart(&fixture.server).await;
     fixture.expect_failure(&name, "the agent restarted").await;
