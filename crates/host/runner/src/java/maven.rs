@@ -114,7 +114,7 @@ pub(crate) fn reported_error(work: &Path, project_dir: &Path) -> Option<JavaErro
 
     let errors = errors
         .join(" ")
-        .replace(&format!("{}/", project_dir.display()), "");
+        .replace(&*project_dir.join("").to_string_lossy(), "");
     (!errors.is_empty()).then_some(JavaError::Maven { errors })
 }
 
