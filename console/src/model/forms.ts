@@ -51,6 +51,9 @@ export function fieldRules(plural: string, original: Resource | undefined): Fiel
   return { ...RULES[plural], ...(typeof size === 'number' && { 'spec.size_gib': { min: size } }) };
 }
 
+/** The kinds whose forms fold no field, because their optional fields are what a user comes to set. */
+export const UNFOLDED_FORMS = ['trafficpolicies'];
+
 const IMMUTABLE_SPECS = ['adjustments', 'diskbackups', 'flavors', 'networks', 'pricelists', 'snapshots'];
 
 /** The fields that cannot change after creation, or that have a dialog of their own. */

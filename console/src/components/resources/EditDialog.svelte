@@ -7,7 +7,7 @@
   import { putResource, updateResource } from '../../api/resources';
   import { scopes } from '../../api/scopes.svelte';
   import { t, translate } from '../../i18n/index.svelte';
-  import { describeChanges, fieldRules, isEditable } from '../../model/forms';
+  import { UNFOLDED_FORMS, describeChanges, fieldRules, isEditable } from '../../model/forms';
   import { type Resource, type ResourceDraft, isObject, toDraft } from '../../model/resource';
   import { resultPath } from '../../model/routes';
   import { type JsonSchema, initialValue, resolveSchema, schemaFields, withFields } from '../../model/schema';
@@ -60,7 +60,7 @@
   const specSchema = $derived(resolveSchema(root?.properties?.['spec'] ?? {}, root ?? {}));
   const editable = $derived(only ?? schemaFields(specSchema).flatMap(({ name }) => (isEditable(plural, name, original) ? name : [])));
   const isProminent = (name: string) =>
-    editable.length <= SHORT_FORM_FIELDS || specSchema.required?.includes(name) || (isObject(initial.spec) && name in initial.spec);
+    editable.length <= SHORT_FORM_FIELDS || UNFOLDED_FORMS.includes(plural) || specSchema.required?.includes(name) || (isObject(initial.spec) && name in initial.spec);
   const changes = $derived(original || only ? describeChanges(initial, draft, rules) : undefined);
 
   onMount(() =>
