@@ -12,8 +12,9 @@ const OPENERS: [&str; 12] = [
     "$", "#", "(", "|", "&", ";", "!", "if", "until", "do", "then", "sudo",
 ];
 /// A placeholder is valid if the option accepts one of these.
-const SAMPLES: [&str; 7] = [
+const SAMPLES: [&str; 8] = [
     "sample",
+    "4bf92f3577b34da6a3ce929d0e0e4736",
     "1",
     "1h",
     "10.1.0.11",
