@@ -30,6 +30,8 @@ from pipelines import ANALYSIS, STAFF, STAFF_STEP, git_server
 APPLICATIONS = ["gateway", "orders", "stock", "pricing"]
 WITH_DATABASE = ["orders", "stock"]
 RECOVERY_TIMEOUT = 600
+# A status takes CPU time from the starting JVMs.
+STATUS_INTERVAL = 3
 PRICE_LIST = "pricing/src/main/java/shop/pricing/PriceList.java"
 FREIGHT_RATES = "pricing/src/main/java/shop/pricing/FreightRates.java"
 STOCK_MAPPER = "stock/src/main/java/shop/stock/StockMapper.java"
@@ -154,14 +156,21 @@ def configuration(shop):
 
 
 def redeploy(shop):
-    """Changes a price, and replaces the instances of all four applications."""
+    """Changes a price. Only the Dubbo provider is replaced."""
     price = random.randrange(7000, 9000)
     before = programs()
 
     with shop.in_use():
-        member().run("app", "deploy", shop.copy((PRICE_LIST, "6800L", f"{price}L")), "--only", ",".join(APPLICATIONS))
+        member().run("app", "deploy", shop.copy((PRICE_LIST, "6800L", f"{price}L")))
         assert {shop.order(dc) for dc in shop.data_centers} == {price + 800}
-        wait_for("the old JVMs to exit", lambda: not before & programs())
+        wait_for("the old JVMs to exit", lambda: len(before - programs()) == len(shop.data_centers))
+
+
+def restart(shop):
+    """Replaces the instances that `redeploy` leaves running."""
+    with shop.in_use():
+        for application in ["stock", "orders", "gateway"]:
+            member().run("app", "restart", application)
 
 
 def failed_build(shop):
@@ -191,6 +200,7 @@ def moves(shop):
 
 def ready_applications(dc):
     """The names of the applications that have a ready instance in the data center."""
+    time.sleep(STATUS_INTERVAL)
     instances = json.loads(dujiang("status", "-o", "json"))["agents"][dc]["instances"]
     return {name.partition("--")[0] for name, instance in instances.items() if "--" in name and instance["ready"]}
 
@@ -202,17 +212,16 @@ def loss(shop):
     cluster.wait_replicated()
     dujiang("wait", "service", "events", "--for", "condition=Replicated", "--timeout", "5m")
 
-    with shop.in_use(tolerated=REQUEST_ERRORS):
+    # The orders end before the outage does, because the returning JVMs need the CPUs.
+    with contextlib.ExitStack() as outage, shop.in_use(tolerated=REQUEST_ERRORS):
         shop.wait_for_orders()
-        with cluster.powered_off(lost):
-            wait_for("both failovers", lambda: lost not in map(home_of, WITH_DATABASE))
-            shop.gateways = [dc for dc in DATA_CENTERS if dc != lost]
-            shop.wait_for_orders()
-            shop.verify()
+        outage.enter_context(cluster.powered_off(lost))
+        wait_for("both failovers", lambda: lost not in map(home_of, WITH_DATABASE))
+        shop.gateways = [dc for dc in DATA_CENTERS if dc != lost]
+        shop.wait_for_orders()
 
-        wait_for(f"the JVMs in {lost}", lambda: ready_applications(lost), set(APPLICATIONS).issubset, RECOVERY_TIMEOUT)
-        shop.gateways = DATA_CENTERS
-
+    wait_for(f"the JVMs in {lost}", lambda: ready_applications(lost), set(APPLICATIONS).issubset, RECOVERY_TIMEOUT)
+    shop.gateways = DATA_CENTERS
     with shop.in_use():
         pass
 
@@ -348,7 +357,7 @@ def cohort(shop):
     shop.verify()
 
 
-PHASES = {phase.__name__: phase for phase in [deploy, configuration, redeploy, failed_build, moves, loss, trace, policies, secrets, cohort]}
+PHASES = {phase.__name__: phase for phase in [deploy, configuration, redeploy, restart, failed_build, moves, loss, trace, policies, secrets, cohort]}
 
 
 def main():

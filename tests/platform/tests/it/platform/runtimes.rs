@@ -265,6 +265,13 @@ async fn kafka_returns_after_outages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, Maven and the service engines"]
+async fn spring_cloud_serves_through_restarts() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "spring_cloud.py").args(["--small", "deploy", "restart"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and the service engines"]
 async fn spring_cloud_serves_through_changes() {
     let cluster = empty_platform().await;
     run(python(&cluster, "spring_cloud.py").args(["deploy", "configuration", "redeploy", "moves"]));
