@@ -25,7 +25,7 @@
     {#each spans as { name, process, dc, unit, start, duration, depth, failed, details }, index (index)}
       <tr>
         <td style:padding-left="{depth * 14}px">
-          <span translate="no">{name}</span>
+          <span translate="no">{withNames(name)}</span>
           <span class="muted">{withNames([process, dc, unit].filter(Boolean).join(' · '))}</span>
           {#if failed}<StatusLabel tone="critical">{t().trace.failed}</StatusLabel>{/if}
           {#each details as detail, line (line)}<div class="detail" translate="no">{detail}</div>{/each}
