@@ -74,7 +74,10 @@ async fn shared_documents_stay_in_their_environment() {
 
         let assignment = tokio::time::timeout(DEADLINE, delivered).await.unwrap();
         assert!(assignment.applications.contains_key(&other));
-        assert_eq!(Vec::from_iter(assignment.shared_documents.keys()), [&own]);
+        assert_eq!(
+            assignment.shared_documents.keys().collect::<Vec<_>>(),
+            [&own]
+        );
 
         let copied = server
             .try_put(
