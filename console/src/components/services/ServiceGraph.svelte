@@ -43,7 +43,7 @@
       <g class="node" transform={transform(point)}>
         {#if dependency}
           <rect {...box} rx={dependency.kind === 'database' ? 12 : 0} />
-          <text dy="-0.15em" translate="no">{shorten(dependency.name || dependency.system)}</text>
+          <text dy="-0.15em">{shorten(dependency.name || dependency.system)}</text>
           <text dy="1.2em" class="kind">{t().services.dependencies[dependency.kind]} · {shorten(dependency.system)}</text>
         {:else}
           <a href={Object.hasOwn(live.applications, name) ? pathTo('applications', name) : undefined}>
