@@ -45,7 +45,7 @@ fn application(schedule: &str) -> Value {
 fn is_updated(cache: &ResourceCache) -> bool {
     let application = cache.get::<ApplicationSpec>(&id(APPLICATION)).unwrap();
     let mut conditions = application.status.conditions.iter();
-    conditions.any(|condition| condition.reason.ends_with("runs in all data centers"))
+    conditions.any(|condition| condition.reason.contains("runs in its data centers"))
 }
 
 async fn setup(kind: &str) -> ProcessCase {

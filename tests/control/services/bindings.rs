@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::platform::{DEV, PROD, Platform, caller, path};
 
-const RUNNING: &str = "runs in all data centers";
+const RUNNING: &str = "runs in its data centers";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_gets_a_service_and_starts_once_it_has_an_account() {

@@ -47,7 +47,7 @@ async fn member_stays_with_its_volume_until_it_is_replaced() {
     let replacement = |dc: &str| json!({"application": platform.id(), "dc": dc});
     platform.put_caller().await;
     platform
-        .until_reason(PROD, "web", "runs in all data centers")
+        .until_reason(PROD, "web", "runs in its data centers")
         .await;
     let routes = platform.members().routes;
 

@@ -112,7 +112,7 @@ class Contract(RuntimeTestCase):
         # The change has no other effect, so it is kept instead of being rolled back.
         application.project["env"] = {"RELEASE": release}
         with Load(lambda dc: application.via(dc).sql("SELECT 1")):
-            self.assertIn("runs in all data centers", application.deploy())
+            self.assertIn("runs in its data centers", application.deploy())
         self.assertEqual(application.describe()["env"]["RELEASE"], release)
 
     def test_scale_within_quota(self):
@@ -267,6 +267,7 @@ class Contract(RuntimeTestCase):
         wait_for("the document", lambda: document(stock()).get("content"), lambda seen: seen == file.read_text())
         self.assertEqual(document(caller)["errorCode"], 300)
 
+    @unittest.skipUnless(IS_ISOLATED, "Nacos needs a network namespace")
     def test_imported_documents_arrive_unchanged_and_hide_their_secrets(self):
         application, password = stock(), unique("hidden")
         texts = {"stock-prod.yml": f"# 库存\r\npassword: '{password}'\r\n", "common.properties": f"cache=redis://:{password}@localhost"}

@@ -24,6 +24,7 @@ use dujiang_api::instances::{
 use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
+use dujiang_types::validation::join;
 use dujiang_types::{DcId, HostId};
 use jiff::Timestamp;
 
@@ -176,7 +177,10 @@ fn final_state(
         ),
         None => (
             ConditionStatus::True,
-            format!("revision {revision} runs in all data centers"),
+            format!(
+                "revision {revision} runs in its data centers: {}",
+                join(&spec.data_centers)
+            ),
         ),
     }
 }
