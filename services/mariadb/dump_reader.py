@@ -66,7 +66,10 @@ def statements(stream):
                 yield statement
 
     if not LEADING_COMMENTS.fullmatch(pending) or not TRAILER.match(last_line):
-        raise Refusal("The dump is truncated: the last line is not '-- Dump completed'. Create the dump again, without --compact")
+        raise Refusal(
+            "The dump may be truncated: the last line is not '-- Dump completed'. "
+            "Create the dump again, without --compact. For a complete, hand-written SQL file, append that line"
+        )
 
 
 def count_rows(statement):

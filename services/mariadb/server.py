@@ -44,6 +44,7 @@ aria_pagecache_buffer_size=8M
 CLUSTER_OPTIONS = """
 bind_address={address}
 port=3306
+default_time_zone={time_zone}
 max_connections={connections}
 max_user_connections={user_connections}
 read_only=1
@@ -120,6 +121,18 @@ def write_options(directory, socket, buffer_pool_mib, more):
     return f"--defaults-file={path}"
 
 
+def default_time_zone():
+    """The zone in TZ, as an offset if the zone has no daylight saving time.
+
+    With SYSTEM, the server calls Beijing time "CST", which Connector/J before 8.0.23 takes for Chicago's time.
+    """
+    if time.daylight:
+        return "SYSTEM"
+
+    offset = time.strftime("%z")
+    return f"{offset[:3]}:{offset[3:]}"
+
+
 def cluster_options(term):
     """Writes the option file of a server that takes part in the given term."""
     memory_mib = int(os.environ["MEMORY_MIB"])
@@ -141,6 +154,7 @@ def cluster_options(term):
         addresses=",".join(member.ADDRESSES),
         name=os.environ["MEMBER_NAME"],
         term=term,
+        time_zone=default_time_zone(),
         connections=connections + 20,
         user_connections=connections,
         provider=PROVIDER,

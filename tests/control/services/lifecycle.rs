@@ -66,6 +66,26 @@ async fn client_cannot_change_the_parts_of_a_service() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn service_keeps_the_time_zone_of_its_creation() {
+    const SETTINGS: &str = "/v1/settings/test";
+
+    let platform = Box::pin(Platform::start(DEV)).await;
+    let server = &platform.server;
+
+    for zone in ["Asia/Shanghai", "Asia/Tokyo"] {
+        server
+            .put(SETTINGS, &json!({"spec": {"time_zone": zone}}))
+            .await;
+
+        platform.put_service(json!({"class": "example"})).await;
+        platform.until_updated().await;
+        let application = server.get(&platform.path("applications")).await;
+        assert_eq!(application["spec"]["env"]["TZ"], "Asia/Shanghai");
+    }
+}
+
 /// Such code could read the secret of the members.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
@@ -157,7 +177,7 @@ async fn deleted_service_keeps_its_volumes_until_it_is_purged() {
         .put(&path("applications", DEV, "web"), &caller(&json!({})))
         .await;
     platform
-        .until_reason(DEV, "web", "revision 2 runs in all data centers")
+        .until_reason(DEV, "web", "revision 2 runs in its data centers")
         .await;
     let routes = platform.members().routes;
     let secrets = server.get(&platform.path("secrets")).await["spec"].take();

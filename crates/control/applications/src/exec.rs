@@ -220,7 +220,7 @@ async fn get_command_output(
 }
 
 /// Stops a command that the caller has requested, within the application's grace period. Also cancels the
-/// application's recovery drill, whoever has requested the drill.
+/// application's recovery drill, even if another user has requested the drill.
 #[utoipa::path(post, path = "/v1/applications/{name}/operations/{id}/cancel", tag = "operations",
     params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = Operation)))]
 async fn cancel_command(

@@ -68,6 +68,13 @@ fn complete(
 
     let spec = &mut service.spec;
     spec.complete(old.as_ref().map(|old| &old.spec), &class.spec);
+
+    // An existing service does not follow the platform's setting, because its tables already hold local times.
+    if old.is_none() && spec.time_zone.is_none() {
+        let cache = context.unguarded().unguarded_snapshot();
+        spec.time_zone.clone_from(&cache.settings().time_zone);
+    }
+
     if spec.data_centers.is_empty() {
         let all: Vec<_> = reader.list::<DataCenterSpec>().collect();
         let is_dev_test = context

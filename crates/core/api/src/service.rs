@@ -107,6 +107,10 @@ pub struct ServiceSpec {
     /// The size of each member's volume in MiB. It cannot be lowered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_mib: Option<u32>,
+    /// The time zone of the members, such as `Asia/Shanghai`. MariaDB's `NOW()` uses this zone. If omitted, a new service
+    /// gets the platform's time zone, and an existing service keeps its time zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// The parameters of the class that differ from their defaults. The members apply a change while they run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
@@ -124,6 +128,7 @@ impl ServiceSpec {
             self.memory_mib = self.memory_mib.or(old.memory_mib);
             self.cpu_millis = self.cpu_millis.or(old.cpu_millis);
             self.volume_mib = self.volume_mib.or(old.volume_mib);
+            self.time_zone = self.time_zone.take().or_else(|| old.time_zone.clone());
             if self.data_centers.is_empty() {
                 self.data_centers.clone_from(&old.data_centers);
             }
@@ -146,12 +151,17 @@ impl ServiceSpec {
             ..class.members.clone()
         };
 
+        let mut env = json!({"ENGINE_VERSION": self.version});
+        if let Some(zone) = &self.time_zone {
+            env["TZ"] = json!(zone);
+        }
+
         json!({
             "service_generation": generation,
             "owner": self.class,
             "command": class.command.first(),
             "args": class.command.get(1..),
-            "env": {"ENGINE_VERSION": self.version},
+            "env": env,
             "files": class.files,
             "members": members,
             "memory_mib": self.memory_mib,

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::application::validate_name;
 use super::members::validate_member_set;
+use super::settings::validate_time_zone;
 use crate::platform::{ApplicationSpec, DataCenterSpec, Empty};
 use crate::process::START_TIMEOUT_S_MAX;
 use crate::service::{Service, ServiceClassSpec, ServiceSpec, ServiceStatus};
@@ -122,6 +123,7 @@ impl Kind for ServiceSpec {
         let spec = &new.spec;
         validate_name(&new.metadata, errors);
         settings::validate("spec.parameters", &spec.parameters, errors);
+        validate_time_zone(spec.time_zone.as_deref(), errors);
         errors.require(
             matches!(spec.data_centers.len(), 0 | 1 | 3),
             "spec.data_centers",

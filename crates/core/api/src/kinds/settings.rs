@@ -20,6 +20,18 @@ const CERTIFICATE_LIFETIME_S: RangeInclusive<u64> = 60..=7 * 24 * 60 * 60;
 /// store value.
 const POLICY_BYTES_MAX: usize = 32 << 10;
 
+/// Validates `spec.time_zone`. The C library and Java would silently use UTC for an unknown name, or for a name in the
+/// wrong case.
+pub(super) fn validate_time_zone(name: Option<&str>, errors: &mut FieldErrors) {
+    let is_known =
+        |name: &str| TimeZone::get(name).is_ok_and(|zone| zone.iana_name() == Some(name));
+    errors.require(
+        name.is_none_or(is_known),
+        "spec.time_zone",
+        "must be a name in the IANA time zone database, such as Asia/Shanghai",
+    );
+}
+
 impl Kind for SettingsSpec {
     type Status = SettingsStatus;
 
@@ -79,14 +91,7 @@ impl Kind for SettingsSpec {
             "spec.demonstration",
             "is not allowed in production; start `dujiang up` without --demo",
         );
-        // The C library and Java would silently use UTC for an unknown name, or for a name in the wrong case.
-        let is_time_zone =
-            |name: &str| TimeZone::get(name).is_ok_and(|zone| zone.iana_name() == Some(name));
-        errors.require(
-            spec.time_zone.as_deref().is_none_or(is_time_zone),
-            "spec.time_zone",
-            "must be a name in the IANA time zone database, such as Asia/Shanghai",
-        );
+        validate_time_zone(spec.time_zone.as_deref(), errors);
         validate_listeners(spec, errors);
         if let Some(oidc) = &spec.oidc {
             validate_oidc(oidc, errors);

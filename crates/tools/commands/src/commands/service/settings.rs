@@ -35,6 +35,9 @@ pub(super) struct Settings {
     /// The size of each member's volume
     #[arg(long, value_name = "MIB")]
     volume_mib: Option<u32>,
+    /// The time zone of the members, such as Asia/Shanghai; a new service gets the platform's time zone
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
     /// A parameter of the class; can be repeated
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_pair)]
     parameters: Vec<(String, String)>,
@@ -46,6 +49,7 @@ impl Settings {
         spec.memory_mib = self.memory_mib.or(spec.memory_mib);
         spec.cpu_millis = self.cpu_millis.or(spec.cpu_millis);
         spec.volume_mib = self.volume_mib.or(spec.volume_mib);
+        spec.time_zone = self.time_zone.clone().or(spec.time_zone);
         spec.parameters.extend(self.parameters.clone());
         spec
     }
