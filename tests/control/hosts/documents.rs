@@ -112,11 +112,13 @@ async fn admission_checks_documents_and_keeps_them_for_older_clients() {
     let mut spec = server.get(STANDARD).await["spec"].take();
     spec["enforcement"] = json!("enforce");
     server.put(STANDARD, &json!({"spec": spec})).await;
+    server.put(SHARED, &config("a: $(secret.gone)")).await;
     server.put(SHARED, &config("limit: 1")).await;
 
     for (text, cause) in [
         ("a: 1\npassword: hunter2", "line 2 of"),
         ("debug: true", "spring-no-debug-mode"),
+        ("a: $(secret.gone)", "has been removed"),
         ("a: [", "invalid YAML"),
         (&"#".repeat(BYTES_MAX), "128 KiB"),
     ] {

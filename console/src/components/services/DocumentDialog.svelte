@@ -22,7 +22,7 @@
 
   let { config, metadata, key, removes = false, onsaved, onclose }: Props = $props();
 
-  // The page polls. Saving must fail if somebody else has changed the configuration since the dialog opened.
+  // The page polls. Saving must fail if another user has changed the configuration since the dialog opened.
   const original = untrack(() => config);
   const stored = original?.spec.documents ?? {};
 

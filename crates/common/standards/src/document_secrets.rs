@@ -3,13 +3,14 @@
 //! The search works on the text instead of a parsed tree. The document can therefore be restored byte for byte, and a
 //! password in a comment is found too. A false match only hides a value from people: the program gets the same text.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use dujiang_api::documents::{REFERENCE_START, references};
 use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
 use dujiang_types::Secret;
+use jiff::Timestamp;
 use regex::bytes::Regex;
 use sha2::{Digest as _, Sha256};
 
@@ -54,6 +55,8 @@ static EMBEDDED: LazyLock<[Regex; 6]> = LazyLock::new(|| {
     ]
     .map(pattern)
 });
+/// The tag with which the key of an extracted secret ends.
+static TAG: LazyLock<Regex> = LazyLock::new(|| pattern(r"[.]\d{8}T\d{6}-[0-9a-f]{8}"));
 
 /// A document whose secrets have been taken out.
 #[derive(Debug, Clone, Default)]
@@ -62,6 +65,14 @@ pub struct Extracted {
     pub text: String,
     /// The removed parts of the text, by `KEY`.
     pub secrets: BTreeMap<String, Secret>,
+}
+
+impl Extracted {
+    /// Whether the text equals a `stored` text, apart from the tags of the secrets' keys.
+    pub fn has_same_text(&self, stored: &str) -> bool {
+        TAG.split(self.text.as_bytes())
+            .eq(TAG.split(stored.as_bytes()))
+    }
 }
 
 /// One secret in a document.
@@ -74,33 +85,19 @@ struct Found {
 /// Takes the secrets out of the document with the key `GROUP/DATA_ID`. `extra_names` are the names of further
 /// properties whose values are secret, such as `pin`.
 ///
-/// A secret's key is the property's path and a tag, such as `spring.datasource.password.5d41402a`. The key does not
-/// depend on the value, so storing a document again reuses the keys.
-pub fn extract_secrets(key: &str, text: &str, extra_names: &[String]) -> Extracted {
-    let all = find(key, text, extra_names);
-    let referenced: BTreeSet<&str> = references(text).map(|(_, name)| name).collect();
-
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for found in &all {
-        *counts.entry(&found.label).or_default() += 1;
-    }
+/// A secret's key is the property's path and a tag with the time `now`, such as
+/// `spring.datasource.password.20270102T083000-5d41402a`. Each extraction has new keys, so storing its secrets changes no
+/// other version of the document. A key reveals nothing about the secret's value.
+pub fn extract_secrets(key: &str, text: &str, extra_names: &[String], now: Timestamp) -> Extracted {
+    let time = now.strftime("%Y%m%dT%H%M%S").to_string();
 
     let mut extracted = Extracted::default();
     let mut position = 0;
-    let mut ordinals = BTreeMap::<&str, usize>::new();
-    for Found { range, label } in &all {
-        // The items of a list share a path. With their number in the tag, a new item cannot shift the passwords that
-        // earlier versions of the document refer to.
-        let ordinal = ordinals.entry(label).or_default();
-        let name = loop {
-            *ordinal += 1;
-            let digest = Sha256::digest(format!("{key} {ordinal} {}", counts[label.as_str()]));
-            let tag = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-            let name = format!("{label}.{tag:08x}").replace(RESERVED_SECRET_PREFIX, "dujiang-");
-            if !referenced.contains(name.as_str()) && !extracted.secrets.contains_key(&name) {
-                break name;
-            }
-        };
+    for Found { range, label } in &find(key, text, extra_names) {
+        let digest = Sha256::digest(format!("{key} {} {now}", range.start));
+        let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+        let name =
+            format!("{label}.{time}-{suffix:08x}").replace(RESERVED_SECRET_PREFIX, "dujiang-");
 
         extracted
             .text
@@ -113,6 +110,12 @@ pub fn extract_secrets(key: &str, text: &str, extra_names: &[String]) -> Extract
 
     extracted.text += &text[position..];
     extracted
+}
+
+/// The tag in a key that [`extract_secrets`] has made; `None` for any other key. An older tag sorts before a newer tag.
+pub fn extraction_tag(secret_key: &str) -> Option<&str> {
+    TAG.find(secret_key.as_bytes())
+        .map(|tag| &secret_key[tag.range()])
 }
 
 /// The number of the first line of a document that holds a secret in plain text, counted from 1.
@@ -370,6 +373,8 @@ mod tests {
 
     use super::*;
 
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
     fn restore(extracted: Extracted) -> String {
         let documents = Documents {
             shared: [("G/a".to_owned(), extracted.text)].into(),
@@ -438,7 +443,7 @@ mod tests {
             ("cipher-aes-a.yml", "a: XX\npassword: XX\n"),
         ] {
             let key = format!("G/{data_id}");
-            let extracted = extract_secrets(&key, text, &["pin".to_owned()]);
+            let extracted = extract_secrets(&key, text, &["pin".to_owned()], NOW);
             let stored = &extracted.text;
 
             assert!(!stored.contains("XX"), "{stored}");
@@ -462,24 +467,20 @@ mod tests {
 
     #[test]
     fn new_secret_never_replaces_another_secret() {
-        let first = extract_secrets("G/a", "- password: one\n", &[]);
-        assert_eq!(
-            extract_secrets("G/a", "- password: two\n", &[]).text,
-            first.text
-        );
+        const TEXT: &str = "- password: one\n- password: two\n";
 
-        for (key, text) in [
-            ("G/b", "- password: two\n"),
-            ("G/a", "- password: two\n- password: one\n"),
-            ("G/a", &format!("- password: two\n{}", first.text)),
-        ] {
-            let second = extract_secrets(key, text, &[]);
+        let first = extract_secrets("G/a", TEXT, &[], NOW);
+        assert_eq!(first.secrets.len(), 2);
+        assert!(!first.has_same_text(&format!("{}a: 1", first.text)));
+
+        for (key, now) in [("G/b", NOW), ("G/a", Timestamp::constant(0, 1))] {
+            let second = extract_secrets(key, TEXT, &[], now);
+            assert!(second.has_same_text(&first.text));
             assert!(
                 second
                     .secrets
                     .keys()
-                    .all(|name| !first.secrets.contains_key(name)),
-                "{text}"
+                    .all(|name| !first.secrets.contains_key(name))
             );
         }
     }
@@ -487,7 +488,7 @@ mod tests {
     proptest! {
         #[test]
         fn restores_any_text(text in r#"(password|key: |\nkey: |://|\n  |- |[ :=@#&|"'\\\[\]{}$<>/\r\n密a\u{3000}]){0,40}"#, key in "G/a[.](yml|properties)") {
-            prop_assert_eq!(restore(extract_secrets(&key, &text, &[])), text);
+            prop_assert_eq!(restore(extract_secrets(&key, &text, &[], NOW)), text);
         }
     }
 }

@@ -93,6 +93,9 @@ impl AdmissionStep for ApplicationAdmission {
             ConfigSpec::KIND => {
                 let mut config = typed::<ConfigSpec>(new)?;
                 let stored = old.and_then(|old| typed::<ConfigSpec>(old).ok());
+                if let Some(stored) = &stored {
+                    documents::check_rollback(&context.reader, &config, stored)?;
+                }
                 documents::admit(
                     context.unguarded(),
                     &mut config,

@@ -15,7 +15,8 @@ use crate::{AccessClass, AuthzAttributes, Kind, Object, Reference, ResourceSet};
 const HISTORY_MAX: usize = 10;
 /// The maximum size of the kept versions, as JSON. With the spec, the versions must fit in one store value of 512 KiB.
 const HISTORY_BYTES_MAX: usize = 320 << 10;
-const BYTES_MAX: usize = 16 << 10;
+/// The maximum size of the values of a `Config`, and of the encrypted entries of a `Secret`, as JSON.
+pub const BYTES_MAX: usize = 16 << 10;
 
 /// The configuration of the application with the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -9,6 +9,7 @@ use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_client::Client;
 use dujiang_standards::extract_secrets;
 use dujiang_types::{AppId, Failure};
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::upload::Upload;
@@ -116,7 +117,10 @@ async fn set(args: &SetArgs, client: &Client, format: Format) -> Result<(), Fail
     let key = documents::key(&args.group, args.data_id.as_deref().unwrap_or(&file_name));
 
     let mut upload = Upload::default();
-    upload.add(key.clone(), extract_secrets(&key, &text, &args.secret));
+    upload.add(
+        key.clone(),
+        extract_secrets(&key, &text, &args.secret, Timestamp::now()),
+    );
 
     let owner = args.application.as_str();
     edit::ensure_application(client, owner).await?;

@@ -9,6 +9,7 @@ use dujiang_api::settings::ConfigSpec;
 use dujiang_client::Client;
 use dujiang_standards::{NacosExport, extract_secrets};
 use dujiang_types::{AppId, Failure, Scope};
+use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
 
@@ -86,14 +87,14 @@ pub(super) async fn run(args: &Args, client: &Client, format: Format) -> Result<
             _ => SHARED_CONFIG,
         };
 
-        let document = extract_secrets(key, text, &args.secret);
+        let document = extract_secrets(key, text, &args.secret, Timestamp::now());
         let mut copies: BTreeMap<&str, &String> = configs
             .iter()
             .filter_map(|config| Some((config.name(), config.spec.documents().get(key)?)))
             .collect();
         let change = match copies.remove(owner) {
             None => "new",
-            Some(stored) if *stored == document.text => "same",
+            Some(stored) if document.has_same_text(stored) => "same",
             Some(_) => "changed",
         };
 

@@ -1,13 +1,13 @@
 //! Stores configuration documents in a `Config`, and their passwords in the `Secret` with the same name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::Kind;
 use dujiang_api::documents::{self, SHARED_CONFIG, Texts};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::settings::{self, ConfigSpec, SecretSpec};
 use dujiang_client::{Client, Method};
-use dujiang_standards::Extracted;
+use dujiang_standards::{Extracted, extraction_tag};
 use dujiang_types::{Failure, FieldErrors};
 use serde_json::{Value, json};
 
@@ -15,6 +15,9 @@ use crate::edit::{self, edit};
 use crate::format;
 use crate::output::{self, Format};
 use crate::provision::awaits_approval;
+
+/// An upper bound for what a stored secret takes besides its key and value: punctuation, a nonce and an authentication tag.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// The documents to add to one `Config`, or to replace there.
 #[derive(Default)]
@@ -53,8 +56,34 @@ impl Upload {
         spec
     }
 
-    fn secret(&self, old: Option<SecretSpec>) -> SecretSpec {
+    /// Adds the new secrets. To make room, removes the oldest extracted secrets to which neither the `current` documents
+    /// nor the new documents refer.
+    fn secret(&self, old: Option<SecretSpec>, current: &Texts) -> SecretSpec {
         let mut spec = old.unwrap_or_default();
+        let used: BTreeSet<&str> = current
+            .values()
+            .chain(self.documents.values())
+            .flat_map(|text| documents::references(text).map(|(_, name)| name))
+            .collect();
+        let unused: BTreeSet<(String, String)> = spec
+            .secrets
+            .keys()
+            .filter(|name| !used.contains(name.as_str()))
+            .filter_map(|name| Some((extraction_tag(name)?.to_owned(), name.clone())))
+            .collect();
+
+        // The server stores a value in Base64, which takes four bytes for three.
+        let new_bytes: usize = self
+            .secrets
+            .iter()
+            .map(|(name, value)| name.len() + value.len() * 4 / 3 + ENTRY_OVERHEAD_BYTES)
+            .sum();
+        for (_, name) in unused {
+            if json!(spec.secrets).to_string().len() + new_bytes > settings::BYTES_MAX {
+                spec.secrets.remove(&name);
+            }
+        }
+
         spec.secrets.extend(self.secrets.clone());
         spec
     }
@@ -82,23 +111,24 @@ impl Upload {
             return Ok(());
         }
         if self.has_secrets() {
-            dry_run(client, owner, |old| self.secret(old)).await?;
+            let current = current_documents(client, owner).await?;
+            dry_run(client, owner, |old| self.secret(old, &current)).await?;
         }
         dry_run(client, owner, |old| self.config(old)).await
     }
 
-    /// Stores the secrets and then the documents that refer to them. Call [`Self::check`] first, so that a refused
-    /// document does not change a password.
+    /// Stores the secrets and then the documents that refer to them. The secrets have new keys, so programs see no
+    /// change before the second write. Call [`Self::check`] first, so that a refused document leaves no secret behind.
     pub(super) async fn store(&self, client: &Client, owner: &str) -> Result<Stored, Failure> {
         let mut secret = None;
         if self.has_secrets() {
-            secret =
-                Some(
-                    edit::<SecretSpec>(client, owner, |old| {
-                        Ok(self.secret(old.map(|old| old.spec)))
-                    })
-                    .await?,
-                );
+            let current = current_documents(client, owner).await?;
+            secret = Some(
+                edit::<SecretSpec>(client, owner, |old| {
+                    Ok(self.secret(old.map(|old| old.spec), &current))
+                })
+                .await?,
+            );
         }
 
         let config =
@@ -127,6 +157,13 @@ impl Stored {
     }
 }
 
+async fn current_documents(client: &Client, owner: &str) -> Result<Texts, Failure> {
+    let config = client.resources::<ConfigSpec>().get_opt(owner).await?;
+    Ok(config
+        .and_then(|config| config.spec.documents)
+        .unwrap_or_default())
+}
+
 async fn dry_run<K: Kind>(
     client: &Client,
     name: &str,
@@ -146,4 +183,33 @@ async fn dry_run<K: Kind>(
         .json()
         .await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removes_only_the_oldest_unused_secret_to_make_room() {
+        const IN_USE: &str = "key.20270101T000000-00000000";
+        const OLDER: &str = "salt.20270102T000000-00000000";
+        const NEWER: &str = "key.20270103T000000-00000000";
+
+        let entry = |name: &str| (name.to_owned(), "x".repeat(3_500));
+        let stored = SecretSpec {
+            secrets: ["by-hand", IN_USE, OLDER, NEWER].map(entry).into(),
+        };
+        let current = Texts::from([("G/a".to_owned(), format!("$(secret.{IN_USE})"))]);
+        let upload = Upload {
+            secrets: [entry("new")].into(),
+            ..Upload::default()
+        };
+
+        let kept: Vec<String> = upload
+            .secret(Some(stored), &current)
+            .secrets
+            .into_keys()
+            .collect();
+        assert_eq!(kept, ["by-hand", IN_USE, NEWER, "new"]);
+    }
 }
