@@ -28,11 +28,11 @@ class Sample:
     failed_requests: int = 0
     # Bytes written, by name, such as "WAL".
     written_bytes: dict = field(default_factory=dict)
-    # If the value is a sum, its summands by name, such as "Feign".
+    # If the value is a sum, its summands by name, such as "Feign". Each summand must then meet the target by itself.
     summands: dict = field(default_factory=dict)
 
     def __post_init__(self):
-        if not (self.operations > 0 and 0 < self.value < math.inf):
+        if not (self.operations > 0 and all(0 < value < math.inf for value in [self.value, *self.summands.values()])):
             raise ValueError(f"the sample has completed no work: {self}")
 
 
@@ -68,7 +68,11 @@ class Series:
     samples: list
 
     def median(self):
-        return statistics.median(sample.value for sample in self.samples)
+        """The median as text. For a sum, the median of each summand, such as "Feign 80.0, Dubbo 120"."""
+        names = self.samples[0].summands
+        if not names:
+            return number(statistics.median(sample.value for sample in self.samples))
+        return ", ".join(f"{name} {number(statistics.median(sample.summands[name] for sample in self.samples))}" for name in names)
 
     def cpu_s_per_operation(self):
         """CPU seconds by kind of process."""
@@ -106,7 +110,11 @@ class Comparison:
 
     def ratios(self):
         """One ratio per round. The two samples of a round are adjacent in time, so a slow period of the machine affects both."""
-        return [ours.value / peer.value for ours, peer in zip(self.ours.samples, self.peer.samples, strict=True)]
+        return [self._worst_ratio(ours, peer) for ours, peer in zip(self.ours.samples, self.peer.samples, strict=True)]
+
+    def _worst_ratio(self, ours, peer):
+        worst = min if self.target.is_minimum else max
+        return worst((value / peer.summands[name] for name, value in ours.summands.items()), default=ours.value / peer.value)
 
     def verdict(self):
         """Met or missed only if there are enough rounds, and all of them agree."""
@@ -120,8 +128,8 @@ class Comparison:
         ratios = self.ratios()
         sides = (self.ours, self.peer)
         return {
-            "ours": number(self.ours.median()),
-            "peer": number(self.peer.median()),
+            "ours": self.ours.median(),
+            "peer": self.peer.median(),
             "ratio": number(statistics.median(ratios)),
             "spread": f"{number(min(ratios))}–{number(max(ratios))}",
             "verdict": self.verdict(),

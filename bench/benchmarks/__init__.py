@@ -58,6 +58,6 @@ BENCHMARKS = {
         warms_up=False,
     ),
     "java-calls": Benchmark(
-        "Microseconds added to one Feign call and one Dubbo call, against two HAProxy hops", java.calls, at_most(1), Size(0, seconds=2)
+        "Microseconds added to a Feign call and to a Dubbo call, against two HAProxy hops", java.calls, at_most(1), Size(0, seconds=2)
     ),
 }

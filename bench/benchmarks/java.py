@@ -20,8 +20,11 @@ PROJECT = ROOT / "bench/systems/echo"
 CALLER = "caller"
 CALLEE = "callee"
 DUBBO_PORT = 20880
+BASELINE_SAMPLES = 3
 # Without the optimizing compiler, the latency is steady after one round.
 JVM_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+# The options with which the platform's builds run Maven.
+MAVEN_OPTIONS = "-XX:TieredStopAtLevel=1"
 # A deployment may take this much longer than Maven and the program's start.
 ALLOWANCE_S = 15
 WITHOUT_NACOS = ["--dubbo.registry.address=N/A", "--dubbo.protocol.port=-1", "--spring.cloud.nacos.discovery.enabled=false"]
@@ -79,12 +82,17 @@ def calls(size):
             for protocol, mode in [("Feign", "http"), ("Dubbo", "tcp")]
         }
 
+        # Both sides subtract the same baseline, so its noise cannot change the verdict.
+        baselines_us = {
+            protocol: min(latency(callee, protocol, address, size.seconds)["medianMicros"] for _ in range(BASELINE_SAMPLES))
+            for protocol, address in direct.items()
+        }
+
         def sample(addresses):
-            baselines = {protocol: latency(callee, protocol, address, size.seconds) for protocol, address in direct.items()}
             with CpuTimer(platform.directory) as timer:
                 results = {protocol: latency(caller, protocol, address, size.seconds) for protocol, address in addresses.items()}
 
-            added_us = {protocol: results[protocol]["medianMicros"] - baselines[protocol]["medianMicros"] for protocol in direct}
+            added_us = {protocol: results[protocol]["medianMicros"] - baselines_us[protocol] for protocol in direct}
             return timer.sample(sum(added_us.values()), sum(result["calls"] for result in results.values()), summands=added_us)
 
         data = "responses of 9 bytes"
@@ -110,7 +118,7 @@ def deploy(platform, name, **fields):
 
 
 def package(project):
-    subprocess.run(["mvn", "--batch-mode", "--quiet", "package"], cwd=project, env=os.environ | {"MAVEN_OPTS": JVM_OPTIONS}, check=True)
+    subprocess.run(["mvn", "--batch-mode", "--quiet", "package"], cwd=project, env=os.environ | {"MAVEN_OPTS": MAVEN_OPTIONS}, check=True)
 
 
 def set_version(project, version):

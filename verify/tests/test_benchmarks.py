@@ -35,6 +35,13 @@ class BulkAccounts(unittest.TestCase):
 
 
 class Statistics(unittest.TestCase):
+    def test_each_summand_must_meet_the_target(self):
+        def side(**summands):
+            return Series("side", "no data", [Sample(sum(summands.values()), 1, {}, summands=summands)] * 5)
+
+        measurements = Comparison(side(Feign=10, Dubbo=60), side(Feign=50, Dubbo=40), at_most(1)).measurements()
+        self.assertEqual([measurements[name] for name in ["ours", "ratio", "verdict"]], ["Feign 10.0, Dubbo 60.0", "1.50", MISSED])
+
     def test_verdict_is_undecided_if_the_spread_covers_the_target(self):
         cases = [
             ([13, 14, 15, 16, 17], at_least(1.2), MET),
