@@ -273,7 +273,10 @@ impl Reconciler {
                 None => self.missing_pod(state, workload),
             };
 
-            if let Some(pod) = pod {
+            // After a failed update of the Secret, the kubelet would refresh the Pod with the old contents.
+            if let Some(pod) = pod
+                && !self.errors.contains_key(&state.name_of(workload))
+            {
                 refresh_bindings(&cluster, pod, workload).await;
             }
             if workload.process_type == ProcessType::Worker {
