@@ -101,7 +101,10 @@ pub fn main() -> Result<(), RunError> {
     match run.execute(package, dependencies) {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
-            run.log.line(&format!("error: {error}"));
+            // Maven has already logged its errors.
+            if !matches!(&error, RunError::Step { name, .. } if name == MAVEN_STEP) {
+                run.log.line(&format!("error: {error}"));
+            }
             run.progress.error = Some(
                 run.log
                     .mask

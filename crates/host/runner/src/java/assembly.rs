@@ -90,7 +90,7 @@ impl Assembler<'_> {
         let names: Vec<&str> = paths.iter().filter_map(|path| library_name(path)).collect();
         let mut defaults = spring::Defaults::default();
         if names.iter().any(|name| name.starts_with("spring-boot-")) {
-            configuration = read_configuration(&mut archive)?;
+            configuration = read_spring_config_files(&mut archive)?;
             defaults = spring::defaults(project, &names, &configuration);
         }
 
@@ -257,7 +257,7 @@ fn find_archive(dir: &Path, project: &Project) -> Result<(String, Archive), RunE
 }
 
 /// Reads the files that Spring Boot loads from the class path by default, such as `application-prod.yaml`.
-fn read_configuration(archive: &mut Archive) -> io::Result<BTreeMap<String, String>> {
+fn read_spring_config_files(archive: &mut Archive) -> io::Result<BTreeMap<String, String>> {
     let mut configuration = BTreeMap::new();
     for path in archive.paths() {
         let Some((_, resource)) = path.split_once("-INF/classes/") else {
