@@ -13,6 +13,7 @@ from cluster import dujiang, run, wait_for
 
 RNACOS = Path(__file__).resolve().parents[3] / "target/tools/rnacos/bin/rnacos"
 CLIENT_VERSIONS = ["2.5.1", "3.0.3", "3.2.1"]
+ENCODING = ["-Dfile.encoding=UTF-8", "-Dstdout.encoding=UTF-8"]
 # The intended differences: what the independent server permits, with a part of the sidecar's refusal.
 REFUSALS = {"publish configuration": "false", "register as another application": "cannot register as stock"}
 
@@ -21,7 +22,7 @@ def transcript(pid, libraries, change):
     """Runs Transcript.java in the network namespace of a process. `change` sets the document to a text, or removes the document."""
     results = {}
     with tempfile.TemporaryDirectory() as home:
-        java = ["java", "-XX:TieredStopAtLevel=1", "-Dfile.encoding=UTF-8", f"-Duser.home={home}", "-cp", f"{libraries}/*"]
+        java = ["java", "-XX:TieredStopAtLevel=1", *ENCODING, f"-Duser.home={home}", "-cp", f"{libraries}/*"]
         command = ["nsenter", "--net", f"--target={pid}", *java, PROGRAMS / "nacos/Transcript.java"]
 
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8") as client:

@@ -42,6 +42,18 @@ CALLS = {
     "Triple": ("pricing", "/shop.pricing.api.FreightService"),
 }
 
+DRILL_LOAD = """
+while sleep 0.3; do
+    id=drill-$(date +%s%N)
+    curl -sf -m 20 -o /dev/null -X PUT --json '{"sku": "tea", "quantity": 1}' $APPLICATION_URL/orders/$id && echo ack $id
+done
+"""
+DRILL_CHECK = """
+for id in $(cat); do
+    until echo "$shipped" | grep -q $id; do sleep 1; shipped=$(curl -sf $APPLICATION_URL/stock/shipments); done
+done
+"""
+
 
 class Shop:
     """The deployed example, and the orders that it has acknowledged."""
@@ -226,6 +238,11 @@ def loss(shop):
         pass
 
 
+def drill(_shop):
+    """The team's own drill of the whole shop. The check waits for each order's event."""
+    assert "survived the loss of" in member().run("app", "drill", "gateway", "--load", DRILL_LOAD, "--check", DRILL_CHECK)
+
+
 def new_trace():
     """A trace ID, and the header that makes the platform record the trace."""
     trace_id = uuid.uuid4().hex
@@ -305,10 +322,18 @@ def secrets(shop):
     assert passwords
 
     # The notice shows that the program has received the password.
-    password = unique("password")
-    passwords.add(password)
-    set_document("orders", "orders.yaml", f"mail:\n  password: {password}\norders:\n  notice: ${{mail.password}}\n")
-    wait_for("the password", lambda: shop.client.request("/orders/notice").json()["notice"] == password)
+    def wait_for_password(expected):
+        wait_for("the password", lambda: shop.client.request("/orders/notice").json()["notice"] == expected)
+
+    first_password = unique("password")
+    for password in [first_password, unique("password")]:
+        passwords.add(password)
+        set_document("orders", "orders.yaml", f"mail:\n  password: {password}\norders:\n  notice: ${{mail.password}}\n")
+        wait_for_password(password)
+
+    previous_version = cluster.get("config", "orders")["status"]["history"][1]["version"]
+    member().run("config", "rollback", "orders", str(previous_version))
+    wait_for_password(first_password)
 
     trace_id, headers = new_trace()
     with rate_limited(shop, "Feign", headers) as rejection:
@@ -333,11 +358,18 @@ def canary(project, application):
 
     cluster.apply("Pipeline", pipeline, source=source, stages=[stage | {"automatic": True}], cohorts=cohorts)
     dujiang("pipeline", "run", pipeline)
+
+    def rollout():
+        return json.loads(dujiang("rollout", "status", pipeline, "-o", "json"))["status"]
+
+    status = wait_for("the canary", rollout, lambda seen: seen["state"] == "failed" or (seen.get("result") or {}).get("steps"), RECOVERY_TIMEOUT)
+    assert status["state"] != "failed", status["events"][-1]["reason"]
+
     try:
         yield
     finally:
         dujiang("rollout", "undo", pipeline, "--stage", "dev")
-        dujiang("delete", "pipeline", pipeline, "--yes")
+        wait_for("the canary to stop", lambda: dujiang("delete", "pipeline", pipeline, "--yes"))
 
 
 def cohort(shop):
@@ -357,7 +389,7 @@ def cohort(shop):
     shop.verify()
 
 
-PHASES = {phase.__name__: phase for phase in [deploy, configuration, redeploy, restart, failed_build, moves, loss, trace, policies, secrets, cohort]}
+PHASES = {phase.__name__: phase for phase in [deploy, configuration, redeploy, restart, failed_build, moves, loss, drill, trace, policies, secrets, cohort]}
 
 
 def main():
