@@ -20,8 +20,10 @@ PROJECT = ROOT / "bench/systems/echo"
 CALLER = "caller"
 CALLEE = "callee"
 DUBBO_PORT = 20880
-BASELINE_SAMPLES = 3
-# Without the optimizing compiler, the latency is steady after one round.
+LOOPBACK_AS_NUMBER = "2130706433"
+BASELINE_SAMPLES = 2
+WARM_UP_S = 5
+# Without the optimizing compiler, the latency is steady after a few thousand calls.
 JVM_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 # The options with which the platform's builds run Maven.
 MAVEN_OPTIONS = "-XX:TieredStopAtLevel=1"
@@ -81,6 +83,12 @@ def calls(size):
             protocol: stack.enter_context(two_haproxies(caller, callee, direct[protocol], platform.directory, mode))
             for protocol, mode in [("Feign", "http"), ("Dubbo", "tcp")]
         }
+
+        # Dubbo would replace 127.0.0.1 by the address of the sandbox's other interface.
+        proxied["Dubbo"] = proxied["Dubbo"].replace("127.0.0.1", LOOPBACK_AS_NUMBER)
+
+        for protocol in direct:
+            latency(caller, protocol, discovered[protocol], WARM_UP_S)
 
         # Both sides subtract the same baseline, so its noise cannot change the verdict.
         baselines_us = {
