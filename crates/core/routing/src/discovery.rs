@@ -15,6 +15,10 @@ pub const HEADER_PROTOCOL: &str = "dujiang-protocol";
 pub const PROTOCOL_LOOKUP: &str = "lookup";
 /// The path of a lookup. A sidecar of an earlier version passes a lookup to its program, so the path must be harmless.
 pub const LOOKUP_PATH: &str = "/.dujiang/providers";
+/// The header that a gateway adds to a lookup. The value is [`CompiledApplication::permitted_interfaces`]. A caller can
+/// add further values, so an interface is disclosed only if every value [`discloses`] the interface.
+pub const HEADER_INTERFACES: &str = "dujiang-interfaces";
+const ALL_INTERFACES: &str = "*";
 
 /// The applications that one application may call, by the name that the caller uses.
 pub type Callees = BTreeMap<String, Callee>;
@@ -30,7 +34,43 @@ pub struct Callee {
     pub has_sidecars: bool,
 }
 
+/// Whether a value of [`HEADER_INTERFACES`] lets the caller discover `interface`.
+pub fn discloses(permitted: &str, interface: &str) -> bool {
+    permitted
+        .split(' ')
+        .any(|name| name == ALL_INTERFACES || name == interface)
+}
+
+/// The Dubbo interface that a grant's path prefix opens, at least for one method. `None` if the prefix names no interface.
+fn interface_of(prefix: &str) -> Option<&str> {
+    if prefix == "/" {
+        return Some(ALL_INTERFACES);
+    }
+
+    let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._$-".contains(&byte);
+    prefix
+        .split('/')
+        .nth(1)
+        .filter(|name| name.bytes().all(is_in_name))
+}
+
 impl CompiledApplication {
+    /// The Dubbo interfaces that the application with the id `caller` may call, separated by spaces; `*` stands for all.
+    pub fn permitted_interfaces(&self, caller: &str) -> String {
+        if self.id.as_str() == caller {
+            return ALL_INTERFACES.to_owned();
+        }
+
+        let names: Vec<&str> = self
+            .grants
+            .iter()
+            .filter(|grant| grant.key_sha256.is_none() && grant.caller == caller)
+            .flat_map(|grant| &grant.prefixes)
+            .filter_map(|prefix| interface_of(prefix))
+            .collect();
+        names.join(" ")
+    }
+
     /// Whether the application with the id `caller` may call at least one path of this application.
     pub fn permits(&self, caller: &str) -> bool {
         self.id.as_str() == caller
@@ -57,5 +97,27 @@ impl CompiledTable {
         }
 
         callees
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_discloses_only_its_interface() {
+        for (prefix, expected) in [
+            ("/", true),
+            ("/shop.Pricing", true),
+            ("/shop.Pricing/quote", true),
+            ("/shop", false),
+            ("/public/", false),
+            ("/*", false),
+            ("//", false),
+            ("/a shop.Pricing", false),
+        ] {
+            let permitted = interface_of(prefix).unwrap_or_default();
+            assert_eq!(discloses(permitted, "shop.Pricing"), expected, "{prefix}");
+        }
     }
 }

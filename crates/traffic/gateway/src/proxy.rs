@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
+use dujiang_routing::HeaderText;
 use dujiang_routing::Target;
 use dujiang_routing::affinity::AFFINITY_NAME;
 use dujiang_routing::boundary::is_internal_path;
+use dujiang_routing::discovery::HEADER_INTERFACES;
 use dujiang_types::error::is_final_status;
 use dujiang_types::headers::{
     HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME,
@@ -442,6 +444,19 @@ impl RequestContext<'_> {
             if let Some(value) = value {
                 line(&mut head, name.as_bytes(), value.as_bytes());
             }
+        }
+
+        // Not only for a well-formed lookup, or a caller could supply the header's only value.
+        if (request.is_provider_lookup()
+            || !matches!(request.header(HEADER_INTERFACES), HeaderText::Absent))
+            && let Some((application, caller)) = route.application().zip(caller)
+        {
+            let interfaces = application.permitted_interfaces(caller);
+            line(
+                &mut head,
+                HEADER_INTERFACES.as_bytes(),
+                interfaces.as_bytes(),
+            );
         }
 
         if let Some(key) = route.affinity

@@ -15,7 +15,7 @@ use axum::{Json, Router};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
-use dujiang_routing::discovery::{HEADER_PROTOCOL, PROTOCOL_LOOKUP};
+use dujiang_routing::discovery::{HEADER_INTERFACES, HEADER_PROTOCOL, PROTOCOL_LOOKUP, discloses};
 use dujiang_service::http::{Disconnect, Limits, Server, Stream, problem_response};
 use dujiang_service::process::HEADER_UNREADY_REASON;
 use dujiang_service::sandbox::Network;
@@ -579,6 +579,19 @@ async fn drain(callee: &Callee, uri: Uri) -> StatusCode {
     }
 }
 
+/// Lists the Dubbo interfaces that the gateway permits the caller to discover. An interface's parameters can contain a token.
+fn answer_lookup(context: &Context, headers: &HeaderMap) -> Response {
+    let is_permitted = |interface: &str| {
+        let mut values = headers.get_all(HEADER_INTERFACES).into_iter();
+        headers.contains_key(HEADER_INTERFACES)
+            && values.all(|value| discloses(value.to_str().unwrap_or_default(), interface))
+    };
+
+    let mut providers = lock(&context.registrations).providers().to_vec();
+    providers.retain(|provider| is_permitted(provider.interface()));
+    Json(providers).into_response()
+}
+
 /// Serves a request from a gateway. A request that names this application goes to the program, whatever its path. Only
 /// the gateway's own readiness and drain requests name no application.
 async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Response {
@@ -619,7 +632,7 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
     }
 
     if has_protocol(&request, PROTOCOL_LOOKUP) {
-        return Json(lock(&context.registrations).providers()).into_response();
+        return answer_lookup(context, request.headers());
     }
 
     if !health.admits(Box::pin(upstream.ping())).await {
