@@ -27,7 +27,8 @@ fn predecessor(path: &Path) -> PathBuf {
 
 /// Returns the last six lines of a log file, and at most 2 KiB; empty if the file is unreadable.
 ///
-/// Trace spans are left out. A program exports its last spans when it exits, and they would hide the cause of the exit.
+/// Trace spans and the frames of Java's stack traces are left out. A program writes both when it exits, and they would hide
+/// the cause of the exit.
 pub fn tail(path: &Path) -> String {
     let mut bytes = vec![0; 64 << 10];
     let length = File::open(path)
@@ -36,7 +37,7 @@ pub fn tail(path: &Path) -> String {
     let text = String::from_utf8_lossy(&bytes[..length]);
     let lines: Vec<&str> = text
         .lines()
-        .filter(|line| !line.contains("\"span_kind\":"))
+        .filter(|line| !line.contains("\"span_kind\":") && !line.starts_with("\tat "))
         .collect();
 
     let mut tail = lines[lines.len().saturating_sub(6)..].join("\n");
