@@ -226,7 +226,11 @@ async fn follow(
         .last()
         .is_some_and(|last| last.name == "waiting")
     {
-        status.log("resumed", format!("{host} responds again"), cluster.now());
+        status.log(
+            "resumed",
+            format!("the build runs on {host}"),
+            cluster.now(),
+        );
     }
 
     status.abort.clone_from(&reported.error);
