@@ -165,6 +165,19 @@ fn final_state(
     hosts: &BTreeMap<DcId, Vec<HostState>>,
     revision: u64,
 ) -> (ConditionStatus, String) {
+    for host in hosts.values().flatten() {
+        let mut reports = host.instances.values();
+        if let Some(cause) = reports.find_map(|report| report.settings_failure.as_ref()) {
+            return (
+                ConditionStatus::False,
+                format!(
+                    "an instance on {} runs with outdated settings: {cause}",
+                    host.name
+                ),
+            );
+        }
+    }
+
     let spec = &application.spec;
     match spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc)) {
         Some(dc) => (

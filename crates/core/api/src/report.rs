@@ -176,6 +176,9 @@ pub struct InstanceReport {
     /// The reason why the instance last exited or could not start. Cleared when the instance is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The reason why a running instance has not received its current configuration or credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_failure: Option<String>,
     /// The last log lines of an application's instance that is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_tail: Option<String>,
@@ -210,6 +213,7 @@ impl InstanceReport {
             log_tail: Some(String::new()),
             isolation: None,
             database_clients: None,
+            settings_failure: None,
             written_files: Vec::new(),
             member: None,
         }

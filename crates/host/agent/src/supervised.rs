@@ -134,6 +134,7 @@ impl ProcessSet {
                 failure: status.failure,
                 log_tail: None,
                 database_clients: None,
+                settings_failure: None,
                 member,
                 written_files: if process.revision > 0 {
                     read_written_files(&process.spec.record)

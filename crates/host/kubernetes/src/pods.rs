@@ -80,6 +80,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         log_tail: None,
         isolation: None,
         database_clients: None,
+        settings_failure: None,
         written_files: Vec::new(),
         member: None,
     }

@@ -273,11 +273,12 @@ impl Reconciler {
                 None => self.missing_pod(state, workload),
             };
 
-            // After a failed update of the Secret, the kubelet would refresh the Pod with the old contents.
-            if let Some(pod) = pod
-                && !self.errors.contains_key(&state.name_of(workload))
-            {
-                refresh_bindings(&cluster, pod, workload).await;
+            if let Some(pod) = pod {
+                // After a failed update of the Secret, the kubelet would refresh the Pod with the old contents.
+                match self.errors.get(&state.name_of(workload)) {
+                    Some(error) => report.settings_failure = Some(error.to_string()),
+                    None => refresh_bindings(&cluster, pod, workload).await,
+                }
             }
             if workload.process_type == ProcessType::Worker {
                 report.address.set_port(0);

@@ -394,6 +394,7 @@ impl HostState {
                         log_tail: None,
                         isolation: None,
                         database_clients: None,
+                        settings_failure: None,
                         written_files: Vec::new(),
                         member: member.map(Box::new),
                     };

@@ -19,6 +19,7 @@ struct Platform {
     has_current_routes: bool,
     had_canary: bool,
     waits_for: Option<Dependency>,
+    settings_failure: Option<String>,
     now: Timestamp,
 }
 
@@ -35,6 +36,7 @@ impl Platform {
             has_current_routes: true,
             had_canary: false,
             waits_for: None,
+            settings_failure: None,
             now,
         }
     }
@@ -94,6 +96,7 @@ impl Platform {
                     log_tail: None,
                     isolation: None,
                     database_clients: None,
+                    settings_failure: self.settings_failure.clone(),
                     written_files: Vec::new(),
                     member: None,
                     waiting: false,
@@ -154,6 +157,20 @@ impl Platform {
             &status.conditions[0],
         )
     }
+}
+
+#[test]
+fn ready_instance_with_outdated_settings_is_not_updated() {
+    let mut platform = Platform::new();
+    platform.settings_failure = Some("the disk is full".to_owned());
+    let (_, condition) = platform.run();
+    assert_eq!(condition.status, ConditionStatus::False);
+    assert!(condition.reason.ends_with("the disk is full"));
+
+    platform.settings_failure = None;
+    let (_, condition) = platform.run();
+    assert_eq!(condition.status, ConditionStatus::True);
+    assert!(condition.reason.ends_with("its data centers: a, b"));
 }
 
 #[test]

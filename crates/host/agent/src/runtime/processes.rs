@@ -409,6 +409,11 @@ impl Runtime for Processes {
     fn report(&self) -> BTreeMap<String, InstanceReport> {
         let mut running = self.instances.report();
         for (name, report) in &mut running {
+            if let Some(waiting) = self.waiting.get(name)
+                && waiting.note == Dependency::Credentials.note()
+            {
+                report.settings_failure.clone_from(&waiting.failure);
+            }
             if name.ends_with(MOUNT_PROCESS)
                 && let Some(reservation) = self.reservations.get(name)
             {
