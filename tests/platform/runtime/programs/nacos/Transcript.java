@@ -74,7 +74,8 @@ public class Transcript {
         String provider = "providers:shop.Teller::";
         naming.batchRegisterInstance(provider, GROUP, List.of(instance(20880, "dubbo"), instance(50051, "tri")));
         print("batch", () -> describe(naming.getAllInstances(provider, false)));
-        naming.deregisterInstance(provider, instance(20880, "dubbo"));
+        // A registration outlasts its connection to the sidecar, and would appear in the next client's transcript.
+        naming.batchDeregisterInstance(provider, GROUP, List.of(instance(20880, "dubbo"), instance(50051, "tri")));
 
         print("register as another application", () -> {
             naming.registerInstance("stock", instance(8080, "http"));

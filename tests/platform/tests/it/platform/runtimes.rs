@@ -286,6 +286,13 @@ async fn spring_cloud_survives_data_center_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, Maven and the service engines"]
+async fn spring_cloud_passes_its_recovery_drill() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "spring_cloud.py").args(["deploy", "drill"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and the service engines"]
 async fn spring_cloud_calls_are_traced_and_governed() {
     let cluster = empty_platform().await;
     run(python(&cluster, "spring_cloud.py").args([
