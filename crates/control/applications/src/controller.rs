@@ -46,7 +46,7 @@ impl Rollouts {
         application: &Application,
         hosts: &BTreeMap<DcId, Vec<HostState>>,
     ) -> ApiResult<ApplicationStatus> {
-        if rollout::is_complete(application) {
+        if is_settled(application, hosts) {
             return Ok(application.status.clone());
         }
 
@@ -75,6 +75,18 @@ impl Rollouts {
 
 impl Controller for Rollouts {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if let Event::AgentReport(host) = event
+            && let Some(agent) = cluster.observed().agents.get(host)
+        {
+            for (instance, report) in &agent.report.instances {
+                if report.settings_failure.is_some()
+                    && let Some((application, _)) = instance.rsplit_once('-')
+                {
+                    lock(&self.waiting).insert(application.to_owned());
+                }
+            }
+        }
+
         match event {
             Event::Resync => queue.add_all(cluster.unguarded_snapshot().applications.keys()),
             Event::Changed(_) => {
@@ -109,9 +121,11 @@ impl Controller for Rollouts {
             }
         }
 
+        let hosts = observe(cluster, stored);
+
         // The endpoints of Pods also change outside a rollout.
         let has_canary = wanted.is_some() || stored.status.canary.is_some();
-        if rollout::is_complete(stored) && !has_canary && stored.spec.image.is_none() {
+        if is_settled(stored, &hosts) && !has_canary && stored.spec.image.is_none() {
             return Ok(Action::Done);
         }
 
@@ -122,7 +136,6 @@ impl Controller for Rollouts {
             Action::RequeueAfter(RECHECK_INTERVAL)
         };
 
-        let hosts = observe(cluster, stored);
         let mut application = stored.clone();
         canary::apply(&mut application, wanted.map(|wanted| &wanted.spec), |dc| {
             hosts.contains_key(dc)
@@ -144,6 +157,11 @@ impl Controller for Rollouts {
         }
         Ok(action)
     }
+}
+
+/// Whether the rollout is complete, and every instance has its current settings.
+fn is_settled(application: &Application, hosts: &BTreeMap<DcId, Vec<HostState>>) -> bool {
+    rollout::is_complete(application) && rollout::outdated_settings(hosts).is_none()
 }
 
 /// Returns the status for an application whose database could not be created, for example because of the quota. The

@@ -158,6 +158,18 @@ pub(crate) fn advance(
     status
 }
 
+/// Describes an instance that has not received its current settings. Such an instance reopens a complete rollout.
+pub(crate) fn outdated_settings(hosts: &BTreeMap<DcId, Vec<HostState>>) -> Option<String> {
+    hosts.values().flatten().find_map(|host| {
+        let mut reports = host.instances.values();
+        let cause = reports.find_map(|report| report.settings_failure.as_ref())?;
+        Some(format!(
+            "an instance on {} runs with outdated settings: {cause}",
+            host.name
+        ))
+    })
+}
+
 /// The status and reason for the application's condition once all reporting data centers run `revision`.
 fn final_state(
     application: &Application,
@@ -165,17 +177,8 @@ fn final_state(
     hosts: &BTreeMap<DcId, Vec<HostState>>,
     revision: u64,
 ) -> (ConditionStatus, String) {
-    for host in hosts.values().flatten() {
-        let mut reports = host.instances.values();
-        if let Some(cause) = reports.find_map(|report| report.settings_failure.as_ref()) {
-            return (
-                ConditionStatus::False,
-                format!(
-                    "an instance on {} runs with outdated settings: {cause}",
-                    host.name
-                ),
-            );
-        }
+    if let Some(reason) = outdated_settings(hosts) {
+        return (ConditionStatus::False, reason);
     }
 
     let spec = &application.spec;

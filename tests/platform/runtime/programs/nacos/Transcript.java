@@ -60,6 +60,11 @@ public class Transcript {
         print("unknown service", () -> describe(naming.getAllInstances("unknown", false)));
         print("callee", () -> describe(naming.selectInstances("stock", true)));
 
+        // This comes before the list of services, because the sidecar still has the previous client's registration.
+        String provider = "providers:shop.Teller::";
+        naming.batchRegisterInstance(provider, GROUP, List.of(instance(20880, "dubbo"), instance(50051, "tri")));
+        print("batch", () -> describe(naming.getAllInstances(provider, false)));
+
         BlockingQueue<String> pushes = new LinkedBlockingQueue<>();
         naming.subscribe("teller", event -> pushes.add(describe(((NamingEvent) event).getInstances())));
         naming.registerInstance("teller", instance(8080, "http"));
@@ -70,12 +75,6 @@ public class Transcript {
         String registered = describe(naming.getAllInstances("teller", false));
         naming.deregisterInstance("teller", instance(8080, "http"));
         print("push after deregistration", () -> nextOtherThan(pushes, registered));
-
-        String provider = "providers:shop.Teller::";
-        naming.batchRegisterInstance(provider, GROUP, List.of(instance(20880, "dubbo"), instance(50051, "tri")));
-        print("batch", () -> describe(naming.getAllInstances(provider, false)));
-        // A registration outlasts its connection to the sidecar, and would appear in the next client's transcript.
-        naming.batchDeregisterInstance(provider, GROUP, List.of(instance(20880, "dubbo"), instance(50051, "tri")));
 
         print("register as another application", () -> {
             naming.registerInstance("stock", instance(8080, "http"));
