@@ -11,12 +11,15 @@ mod sequences;
 use std::env;
 use std::future::Future;
 use std::process::Command;
+use std::time::Duration;
 
+use dujiang_bank_tools::load::Load;
+use dujiang_bank_tools::request::Request;
 use dujiang_lab::topology::Lab;
-use dujiang_platform::cluster::{Cluster, exclusive_lock};
+use dujiang_platform::cluster::{TIMEOUT, exclusive_lock};
+use tokio::time::{sleep, timeout};
 
-/// The load in operations per second, which keeps every unit busy without saturating two CPUs in a debug build.
-const RATE: u32 = 12;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Re-executes the test `name` inside a lab.
 fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
@@ -30,6 +33,16 @@ fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
             .unwrap();
         runtime.block_on(body(lab));
     });
+}
+
+/// Waits until the bank has acknowledged `count` operations of `load` in total.
+async fn wait_for_acknowledgements(load: &Load<Request>, count: u64) {
+    let acknowledged = timeout(TIMEOUT, async {
+        while load.progress().acknowledged < count {
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    acknowledged.await.unwrap();
 }
 
 #[test]
@@ -55,18 +68,4 @@ fn fails_without_namespace_support() {
 #[ignore = "engines: needs network namespaces"]
 fn fails_if_name_selects_no_test() {
     dujiang_lab::namespaces::test("renamed::test", || {});
-}
-
-/// Starts a healthy platform with a replicated control plane.
-async fn platform(lab: &Lab) -> Cluster {
-    let started = async {
-        Cluster::prepare_in(lab.networks())?
-            .with_fast_failover()?
-            .up_ha()
-            .await
-    };
-    match started.await {
-        Ok(cluster) => cluster,
-        Err(error) => panic!("{error}: {:?}", std::error::Error::source(&error)),
-    }
 }

@@ -8,12 +8,17 @@ use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_hooks::journal::{self, Line, Outcome};
 use dujiang_lab::topology::Lab;
 use dujiang_lab::tunnels;
-use dujiang_platform::cluster::TIMEOUT;
+use dujiang_platform::cluster::{Cluster, TIMEOUT};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 
-use crate::{RATE, lab, platform};
+use crate::{lab, wait_for_acknowledgements};
 
+/// The operations per second of each of the two loads. Requests that the partition delays are released together, and a
+/// debug build on two CPUs needs spare capacity to catch up.
+const RATE: u32 = 3;
+/// The number of payments that must be acknowledged before the partition, and again afterwards.
+const PAYMENTS: u64 = 15;
 /// The mix of requests in the load. It includes reads, because a fenced primary must not serve reads either.
 const MIX: &str = "within=50,reads=50";
 /// A short retry policy, so that clients in the isolated data center give up early.
@@ -30,7 +35,12 @@ fn isolated_primary_stops_before_promotion() {
     lab(
         "partition::isolated_primary_stops_before_promotion",
         |lab| async move {
-            let cluster = platform(&lab).await;
+            // The platform keeps the timing profile `patient`, so that only the partition lets a lease expire.
+            let cluster = Cluster::prepare_in(lab.networks())
+                .unwrap()
+                .up_ha()
+                .await
+                .unwrap();
             let home = DcId::new("chengdu-1").unwrap();
             let unit = UnitId::new("unit-1").unwrap();
             let network = Lab::network_of(home.as_str());
@@ -57,12 +67,15 @@ fn isolated_primary_stops_before_promotion() {
                     let load = workload::start(&options, 20, MIX.parse().unwrap())
                         .await
                         .unwrap();
+                    wait_for_acknowledgements(&load, 1).await;
                     start.send(()).unwrap();
                     stopped.await.unwrap();
                     load.stop().await.unwrap();
                 });
             });
             started.await.unwrap();
+            wait_for_acknowledgements(&load, PAYMENTS).await;
+
             let cut = Timestamp::now();
             lab.isolate(network);
             let client = cluster.control().unwrap();
@@ -77,9 +90,10 @@ fn isolated_primary_stops_before_promotion() {
             let healed = Timestamp::now();
             lab.heal();
             cluster.wait_healthy().await.unwrap();
+            wait_for_acknowledgements(&load, load.progress().acknowledged + PAYMENTS).await;
             stop.send(()).unwrap();
             local.join().unwrap().unwrap();
-            let summary = load.stop().await.unwrap();
+            load.stop().await.unwrap();
 
             let intervals = cluster.primaries().intervals();
             let of_unit: Vec<_> = intervals
@@ -111,7 +125,6 @@ fn isolated_primary_stops_before_promotion() {
             // Covers all responses until the partition was healed.
             assert!(last_response.unwrap() < new.from);
             assert_eq!(cluster.primaries().take_conflicts(), [""; 0]);
-            assert!(summary.total.acknowledged > 100, "{:#?}", summary.total);
             // Verify the ledger against the journals of both loads.
             let merged = cluster.journal();
             let mut text = std::fs::read(&merged).unwrap();

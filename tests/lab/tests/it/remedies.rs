@@ -13,14 +13,14 @@ use dujiang_local::processes::{Kind, Process};
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
 use dujiang_types::{Epoch, UnitId};
 use nix::sys::signal::Signal;
-use tokio::time::{sleep, timeout};
 
-use crate::RATE;
+use crate::wait_for_acknowledgements;
 
+/// The load in operations per second, which keeps every unit busy without saturating two CPUs in a debug build.
+const RATE: u32 = 12;
 const DISK_MB: u32 = 900;
 /// The number of payments to wait for, which is enough for each of the three units to get some.
 const PAYMENTS: u64 = 30;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn first_unit(status: &Status) -> &UnitView {
     &status.units[&UnitId::new("unit-1").unwrap()]
@@ -40,12 +40,7 @@ async fn until_serving(cluster: &Cluster, is_cured: impl Fn(&Status) -> bool) ->
 
 async fn assert_every_unit_pays(cluster: &Cluster, seed: u64) {
     let load = cluster.load(RATE, Mix::PAYMENTS, seed).await.unwrap();
-    let paid = timeout(TIMEOUT, async {
-        while load.progress().acknowledged < PAYMENTS {
-            sleep(POLL_INTERVAL).await;
-        }
-    });
-    paid.await.unwrap();
+    wait_for_acknowledgements(&load, PAYMENTS).await;
 
     let summary = load.stop().await.unwrap();
     let paying = summary.units.values().filter(|unit| unit.acknowledged > 0);
