@@ -67,7 +67,7 @@ class Series:
     data: str
     samples: list
 
-    def median(self):
+    def median_text(self):
         """The median as text. For a sum, the median of each summand, such as "Feign 80.0, Dubbo 120"."""
         names = self.samples[0].summands
         if not names:
@@ -128,8 +128,8 @@ class Comparison:
         ratios = self.ratios()
         sides = (self.ours, self.peer)
         return {
-            "ours": self.ours.median(),
-            "peer": self.peer.median(),
+            "ours": self.ours.median_text(),
+            "peer": self.peer.median_text(),
             "ratio": number(statistics.median(ratios)),
             "spread": f"{number(min(ratios))}–{number(max(ratios))}",
             "verdict": self.verdict(),

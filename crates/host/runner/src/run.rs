@@ -102,7 +102,8 @@ pub fn main() -> Result<(), RunError> {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
             // Maven has already logged its errors.
-            if !matches!(&error, RunError::Step { name, .. } if name == MAVEN_STEP) {
+            if !matches!(&error, RunError::Step { cause, .. } if matches!(**cause, RunError::Maven { .. }))
+            {
                 run.log.line(&format!("error: {error}"));
             }
             run.progress.error = Some(

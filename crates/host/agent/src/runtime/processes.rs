@@ -114,6 +114,8 @@ pub(crate) struct Processes {
     /// The reports of the instances whose dependencies are not ready. Such an instance may still be running from an
     /// earlier start.
     waiting: BTreeMap<String, InstanceReport>,
+    /// Why a workload's files could not be written, by the workload's name. Running instances keep their earlier settings.
+    write_failures: BTreeMap<String, String>,
     /// The directories, releases and user IDs that the desired instances occupy, by instance name.
     reservations: BTreeMap<String, Reservation>,
     stopping: BTreeMap<String, Stopping>,
@@ -132,6 +134,7 @@ impl Processes {
             instances: ProcessSet::new(client),
             releases,
             waiting: BTreeMap::new(),
+            write_failures: BTreeMap::new(),
             reservations: BTreeMap::new(),
             stopping: BTreeMap::new(),
             commands: Preparations::new(),
@@ -182,8 +185,15 @@ impl Processes {
             return Some((Dependency::Predecessor, None));
         }
 
-        let written = write_files(view, dir, workload, *uid);
-        self.has_written_files &= written.is_ok();
+        if let Err(error) = write_files(view, dir, workload, *uid) {
+            tracing::error!(path = %dir.display(), %error, "cannot write an application's files");
+            self.has_written_files = false;
+            self.write_failures.insert(
+                workload.name.clone(),
+                format!("cannot get its files: {error}"),
+            );
+        }
+
         if let Some(refusal) = sandboxed::refusal(view.resources) {
             return Some((Dependency::Sandbox, Some(refusal)));
         }
@@ -192,12 +202,8 @@ impl Processes {
         {
             return Some((Dependency::Release, failure));
         }
-        if let Err(error) = written {
-            tracing::error!(path = %dir.display(), %error, "cannot write an application's files");
-            return Some((
-                Dependency::Credentials,
-                Some(format!("cannot get its files: {error}")),
-            ));
+        if let Some(failure) = self.write_failures.get(&workload.name) {
+            return Some((Dependency::Credentials, Some(failure.clone())));
         }
 
         workload.waits_for.map(|dependency| (dependency, None))
@@ -308,6 +314,7 @@ impl Runtime for Processes {
         let mut reservations = BTreeMap::new();
         self.has_written_files = true;
         self.waiting.clear();
+        self.write_failures.clear();
         self.commands.clear();
         self.stopping
             .retain(|_, stopping| !stopping.task.is_finished());
@@ -409,10 +416,8 @@ impl Runtime for Processes {
     fn report(&self) -> BTreeMap<String, InstanceReport> {
         let mut running = self.instances.report();
         for (name, report) in &mut running {
-            if let Some(waiting) = self.waiting.get(name)
-                && waiting.note == Dependency::Credentials.note()
-            {
-                report.settings_failure.clone_from(&waiting.failure);
+            if let Some((workload, _)) = name.rsplit_once('-') {
+                report.settings_failure = self.write_failures.get(workload).cloned();
             }
             if name.ends_with(MOUNT_PROCESS)
                 && let Some(reservation) = self.reservations.get(name)
