@@ -111,13 +111,17 @@ impl LenientPath {
     }
 
     /// Whether a server could resolve the path to `prefix`, or to a path below `prefix`.
+    ///
+    /// Dubbo's generic call `/shop.Pricing/$invoke` names its method in an argument, and so matches every method of
+    /// `shop.Pricing`.
     pub fn may_start_with(&self, prefix: &str) -> bool {
         let mut names = self.names.iter();
         self.has_parent_segment
             || named_segments(prefix.as_bytes()).all(|expected| {
-                names
-                    .next()
-                    .is_some_and(|name| name.eq_ignore_ascii_case(expected))
+                names.next().is_some_and(|name| {
+                    name.eq_ignore_ascii_case(expected)
+                        || matches!(&name[..], b"$invoke" | b"$invokeAsync")
+                })
             })
     }
 }

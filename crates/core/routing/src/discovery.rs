@@ -7,6 +7,7 @@ use dujiang_types::scope::{name_of, sibling_id};
 use serde::{Deserialize, Serialize};
 
 use crate::decision::{CompiledApplication, CompiledTable};
+use crate::table::Grant;
 
 /// The header that marks a service call which is not meant for the callee's HTTP port. The value is `dubbo`, `tri` or
 /// [`PROTOCOL_LOOKUP`]. Gateways remove the header from the requests of external clients.
@@ -62,9 +63,7 @@ impl CompiledApplication {
         }
 
         let names: Vec<&str> = self
-            .grants
-            .iter()
-            .filter(|grant| grant.key_sha256.is_none() && grant.caller == caller)
+            .grants_of(caller)
             .flat_map(|grant| &grant.prefixes)
             .filter_map(|prefix| interface_of(prefix))
             .collect();
@@ -73,11 +72,13 @@ impl CompiledApplication {
 
     /// Whether the application with the id `caller` may call at least one path of this application.
     pub fn permits(&self, caller: &str) -> bool {
-        self.id.as_str() == caller
-            || self
-                .grants
-                .iter()
-                .any(|grant| grant.key_sha256.is_none() && grant.caller == caller)
+        self.id.as_str() == caller || self.grants_of(caller).next().is_some()
+    }
+
+    fn grants_of(&self, caller: &str) -> impl Iterator<Item = &Grant> {
+        self.grants
+            .iter()
+            .filter(move |grant| grant.key_sha256.is_none() && grant.caller == caller)
     }
 }
 

@@ -10,6 +10,7 @@ use dujiang_routing::Target;
 use dujiang_routing::affinity::AFFINITY_NAME;
 use dujiang_routing::boundary::is_internal_path;
 use dujiang_routing::discovery::HEADER_INTERFACES;
+use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_types::error::is_final_status;
 use dujiang_types::headers::{
     HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME,
@@ -444,6 +445,15 @@ impl RequestContext<'_> {
             if let Some(value) = value {
                 line(&mut head, name.as_bytes(), value.as_bytes());
             }
+        }
+
+        if let Some((application, (grant, _))) = route.application().zip(route.grant())
+            && application
+                .policies
+                .values()
+                .any(|policy| policy.prefix.is_some() && policy.covers_caller(&grant.caller))
+        {
+            line(&mut head, HEADER_STRICT_PATH.as_bytes(), b"1");
         }
 
         // Not only for a well-formed lookup, or a caller could supply the header's only value.

@@ -244,6 +244,26 @@ impl Registrations {
             })
     }
 
+    /// The service paths under which the program exports `interface`. A path is the interface's name, unless the program
+    /// has registered another path.
+    pub(crate) fn service_paths(&self, interface: &str) -> Vec<String> {
+        if !self.has_client {
+            return vec![interface.to_owned()];
+        }
+
+        self.providers
+            .iter()
+            .filter(|provider| provider.interface() == interface)
+            .map(|provider| {
+                provider
+                    .parameters
+                    .get("path")
+                    .map_or(interface, String::as_str)
+                    .to_owned()
+            })
+            .collect()
+    }
+
     fn derive_providers(&mut self) {
         let mut providers = Vec::new();
         let mut endpoints: Vec<Endpoint> = Vec::new();

@@ -23,3 +23,7 @@ mod tests;
 pub use enforcer::{Enforcer, PolicyState, Rejection, Ticket};
 pub use outcome::Outcome;
 pub use pause::held_dependencies;
+
+/// The header with which a gateway tells a sidecar that the request's path has decided which policies apply. The sidecar
+/// then refuses a Dubbo frame that could run another method than the path names.
+pub const HEADER_STRICT_PATH: &str = "dujiang-strict-path";

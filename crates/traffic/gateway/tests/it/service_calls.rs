@@ -9,6 +9,7 @@ use axum::body::Body;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::process::ProcessType;
 use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
+use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::table::{ApplicationRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_service::ports::free_port;
@@ -442,6 +443,10 @@ async fn policy_takes_over_direct_calls_and_reads_grpc_trailers() {
         shop(&mut governed).policies = serde_json::from_value(policies).unwrap();
         services.fixture.publish(governed).await;
         while services.forge("front", services.instance).await.status() != 503 {}
+
+        // A path that matches no prefix must be checked too, because a Dubbo frame could name another path.
+        let echoed = services.post("/").await;
+        assert!(echoed.headers().contains_key(HEADER_STRICT_PATH));
 
         // NOT_FOUND (5) is no failure, and INTERNAL (13) is one. The breaker opens at the last call.
         for status in ["5", "5", "13", "13"] {

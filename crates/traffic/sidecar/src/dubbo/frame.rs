@@ -24,6 +24,10 @@ pub(super) const MEDIA_TYPE: &str = "application/x-dubbo";
 /// The size of the largest frame, in bytes. Dubbo's own default limit is 8 MiB.
 pub(super) const BYTES_MAX: usize = 16 << 20;
 const HEADER_BYTES: usize = 16;
+/// The number of strings before the arguments of a request.
+const LEADING_STRINGS: usize = 5;
+/// The most attachments that are read, which bounds the memory for a hostile request.
+const ATTACHMENTS_MAX: usize = 1_024;
 
 const FLAG_REQUEST: u8 = 0x80;
 const FLAG_TWO_WAY: u8 = 0x40;
@@ -51,6 +55,8 @@ pub(super) struct Frame {
 pub(super) struct Invocation<'a> {
     pub(super) interface: &'a str,
     pub(super) method: &'a str,
+    /// The descriptors of the parameters' types, such as `Ljava/lang/String;[I`.
+    parameter_types: &'a str,
 }
 
 impl Invocation<'_> {
@@ -58,6 +64,29 @@ impl Invocation<'_> {
     pub(super) fn path(&self) -> String {
         format!("/{}/{}", self.interface, self.method)
     }
+
+    /// The number of arguments; `None` unless the types follow section 4.3.2 of the JVM specification.
+    fn argument_count(&self) -> Option<usize> {
+        let mut rest = self.parameter_types;
+        let mut count = 0;
+        while !rest.is_empty() {
+            let element = rest.trim_start_matches('[');
+            rest = match element.strip_prefix('L') {
+                Some(class) => {
+                    let (name, after) = class.split_once(';')?;
+                    name.split('/').all(is_java_name).then_some(after)?
+                }
+                None => element.strip_prefix(['B', 'C', 'D', 'F', 'I', 'J', 'S', 'Z'])?,
+            };
+            count += 1;
+        }
+        Some(count)
+    }
+}
+
+fn is_java_name(name: &str) -> bool {
+    let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._$".contains(&byte);
+    !name.is_empty() && name.bytes().all(is_in_name)
 }
 
 impl Frame {
@@ -187,11 +216,13 @@ impl Frame {
         let strings: Vec<&str> = match self.flags & SERIALIZATION_MASK {
             HESSIAN2 => {
                 let mut reader = hessian::Reader::new(&self.body);
-                std::iter::from_fn(|| reader.string()).take(4).collect()
+                std::iter::from_fn(|| reader.string())
+                    .take(LEADING_STRINGS)
+                    .collect()
             }
             FASTJSON2 => jsonb::values(&self.body)
                 .map_while(|mut value| jsonb::string(&mut value))
-                .take(4)
+                .take(LEADING_STRINGS)
                 .collect(),
             other => {
                 return Err(Problem::new(
@@ -204,8 +235,12 @@ impl Frame {
         };
 
         match strings[..] {
-            [_, interface, _, method] if self.is_request() && !self.is_event() => {
-                Ok(Invocation { interface, method })
+            [_, interface, _, method, parameter_types] if self.is_request() && !self.is_event() => {
+                Ok(Invocation {
+                    interface,
+                    method,
+                    parameter_types,
+                })
             }
             _ => Err(Problem::new(
                 Code::RequestInvalid,
@@ -214,13 +249,45 @@ impl Frame {
         }
     }
 
-    /// The attachments of this request whose values are strings; empty if the attachments cannot be read.
+    /// The attachments of this request that are strings; empty if the attachments cannot be read.
     pub(super) fn attachments(&self) -> BTreeMap<&str, &str> {
-        let attachments = match self.flags & SERIALIZATION_MASK {
-            HESSIAN2 => hessian::Reader::new(&self.body).last_map(),
-            _ => jsonb::values(&self.body).last().and_then(jsonb::map),
+        let entries = self.attachment_entries().unwrap_or_default();
+        entries
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .collect()
+    }
+
+    /// Whether this request can only run the method that [`Self::invocation`] names. `paths` are the service paths under
+    /// which the provider exports that method's interface.
+    ///
+    /// Dubbo selects the service by the attachment `path`, if there is one. A request fails this check if any part that
+    /// could hide such an attachment is unreadable.
+    pub(super) fn calls_only(&self, paths: &[&str]) -> bool {
+        let Some((invocation, entries)) = self.invocation().ok().zip(self.attachment_entries())
+        else {
+            return false;
         };
-        attachments.unwrap_or_default()
+
+        is_java_name(invocation.interface)
+            && is_java_name(invocation.method)
+            && !paths.is_empty()
+            && entries.iter().all(|(key, value)| match *key {
+                "" => false,
+                "path" => paths.contains(value),
+                _ => true,
+            })
+    }
+
+    /// Reads the map that follows the arguments and ends the request. An unreadable key or value is empty.
+    fn attachment_entries(&self) -> Option<Vec<(&str, &str)>> {
+        let preceding = LEADING_STRINGS + self.invocation().ok()?.argument_count()?;
+        if self.flags & SERIALIZATION_MASK == HESSIAN2 {
+            return hessian::Reader::new(&self.body).final_map(preceding, ATTACHMENTS_MAX);
+        }
+
+        let mut rest = jsonb::values(&self.body).skip(preceding);
+        jsonb::map(rest.next()?, ATTACHMENTS_MAX).filter(|_| rest.next().is_none())
     }
 }
 
@@ -255,6 +322,9 @@ mod tests {
             assert_eq!(attachments["baggage"], "cohort=staff");
             assert_eq!(attachments["timeout"], "3000");
             assert_eq!(attachments["traceparent"].len(), 55);
+
+            assert!(request.calls_only(&["shop.Pricing"]));
+            assert!(!request.calls_only(&["shop.Stock"]));
         }
     }
 
@@ -276,11 +346,63 @@ mod tests {
 
     #[test]
     fn deep_nesting_does_not_overflow_the_stack() {
-        assert!(
-            frame(HESSIAN2, &vec![0x57; 1 << 20])
-                .attachments()
-                .is_empty()
-        );
+        let request = hessian_call("[I", &vec![0x57; 1 << 20]);
+        assert!(request.attachments().is_empty());
+    }
+
+    fn hessian_call(parameter_types: &str, rest: &[u8]) -> Frame {
+        let strings = ["2.0.2", "A", "", "pay", parameter_types].map(hessian::encode_message);
+        frame(FLAG_REQUEST | HESSIAN2, &[&strings.concat(), rest].concat())
+    }
+
+    #[test]
+    fn hessian_cannot_hide_another_service() {
+        let cases: [(&str, &[u8], bool); 9] = [
+            ("", b"HZ", true),
+            ("[[ILa/B;", b"NNH\x01n\x91\x04path\x01AZ", true),
+            ("", b"H\x04path\x01BZ", false),
+            ("", b"H\x04path\x01B\x04path\x01AZ", false),
+            // Dubbo ignores whatever follows the attachments.
+            ("", b"H\x04path\x01BZHZ", false),
+            // A value in two chunks, a key in two chunks, and a key with an overlong encoding.
+            ("", b"H\x04pathR\0\0\x01BZ", false),
+            ("", b"HR\0\x02pa\x02th\x01BZ", false),
+            ("", b"H\x04\xc1\xb0ath\x01BZ", false),
+            ("L-;", b"H\x04path\x01BZHZ", false),
+        ];
+
+        for (parameter_types, rest, expected) in cases {
+            let request = hessian_call(parameter_types, rest);
+            assert_eq!(request.calls_only(&["A"]), expected, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn jsonb_cannot_hide_another_service_or_method() {
+        // The method, the parameter types, and the remaining values. The tag `|` starts a string in UTF-16.
+        let cases: [(&[&[u8]], bool); 7] = [
+            (&[b"Lpay", b"I", b"\xa6MpathJA\xa5"], true),
+            (&[b"Lpay", b"I", b"\xa6MpathJB\xa5"], false),
+            (&[b"Lpay", b"I", b"\xa6MpathJB\xa5", b"\xa6\xa5"], false),
+            (&[b"Lpay", b"I", b"\xa6Jn\x01MpathJB\xa5"], false),
+            (&[b"Lpay", b"I", b"\xa6|\x08p\0a\0t\0h\0JB\xa5"], false),
+            (&[b"|\x06p\0a\0y\0", b"I", b"\xa6\xa5"], false),
+            (
+                &[b"Lpay", b"|\x02I\0", b"\xa6\xa5", b"\xa6MpathJB\xa5"],
+                false,
+            ),
+        ];
+
+        for (values, expected) in cases {
+            let mut body = Vec::new();
+            for value in [b"N2.0.2".as_slice(), b"JA", b"I"].iter().chain(values) {
+                body.put_uint(value.len() as u64, 4);
+                body.put_slice(value);
+            }
+
+            let request = frame(FLAG_REQUEST | FASTJSON2, &body);
+            assert_eq!(request.calls_only(&["A"]), expected, "{request:?}");
+        }
     }
 
     proptest! {

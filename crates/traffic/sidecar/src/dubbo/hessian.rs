@@ -2,8 +2,6 @@
 //!
 //! The tags are defined by the bytecode map of the "Hessian 2.0 Serialization Protocol".
 
-use std::collections::BTreeMap;
-
 /// The deepest nesting of lists, maps and objects that the reader follows. The limit protects the stack.
 const DEPTH_MAX: u32 = 128;
 /// The tag that ends a map, or a list of variable length.
@@ -44,28 +42,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Skips to the last value of the stream, which must be a map, and returns the entries whose value is a string.
-    pub(super) fn last_map(mut self) -> Option<BTreeMap<&'a str, &'a str>> {
-        let mut last = self.rest;
-        while !self.rest.is_empty() {
-            last = self.rest;
-            self.skip(0)?;
-        }
+    /// Skips `preceding` values, and returns the entries of the map with which the stream must then end. An entry's value
+    /// that is not a string counts as the empty string.
+    pub(super) fn final_map(
+        mut self,
+        preceding: usize,
+        entries_max: usize,
+    ) -> Option<Vec<(&'a str, &'a str)>> {
+        (0..preceding).try_for_each(|_| self.skip(0))?;
 
-        self.rest = last;
         match self.byte()? {
             b'H' => {}
             b'M' => self.skip(0)?,
             _ => return None,
         }
 
-        let mut entries = BTreeMap::new();
+        let mut entries = Vec::new();
         while *self.rest.first()? != END {
-            let key = self.string()?;
-            entries.extend(Self::new(self.rest).string().map(|value| (key, value)));
+            let key = self.string().filter(|_| entries.len() < entries_max)?;
+            entries.push((key, Self::new(self.rest).string().unwrap_or_default()));
             self.skip(0)?;
         }
-        Some(entries)
+        (self.rest == [END]).then_some(entries)
     }
 
     fn byte(&mut self) -> Option<u8> {

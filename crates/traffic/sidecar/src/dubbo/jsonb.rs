@@ -2,10 +2,9 @@
 //!
 //! Dubbo writes the length of each value before the value, so an argument can be skipped without being parsed.
 
-use std::collections::BTreeMap;
-
 const NULL: u8 = 0xaf;
 const OBJECT: u8 = 0xa6;
+const OBJECT_END: u8 = 0xa5;
 /// The tag of the empty string. The next 47 tags are Latin-1 strings of that many bytes.
 const SHORT_STRING: u8 = 0x49;
 const LATIN1_STRING: u8 = 0x79;
@@ -49,8 +48,19 @@ fn length(rest: &mut &[u8]) -> Option<usize> {
     Some(bytes.fold(high_bits.into(), |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
-/// Reads the entries of a map, up to the first entry whose value is not a string.
-pub(super) fn map(value: &[u8]) -> Option<BTreeMap<&str, &str>> {
+/// Reads at most `entries_max` entries of a map, up to the first key or value that is not a string. One last entry with an empty key then
+/// stands for the unread entries.
+pub(super) fn map(value: &[u8], entries_max: usize) -> Option<Vec<(&str, &str)>> {
     let mut rest = value.strip_prefix(&[OBJECT])?;
-    Some(std::iter::from_fn(|| Some((string(&mut rest)?, string(&mut rest)?))).collect())
+    let mut entries = Vec::new();
+    while rest != [OBJECT_END] {
+        let entry = string(&mut rest)
+            .zip(string(&mut rest))
+            .filter(|_| entries.len() < entries_max);
+        entries.push(entry.unwrap_or_default());
+        if entry.is_none() {
+            break;
+        }
+    }
+    Some(entries)
 }

@@ -8,6 +8,7 @@ use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_service::lock;
 use dujiang_service::sandbox::Network;
 use dujiang_types::headers::HEADER_CALLER;
@@ -68,6 +69,10 @@ impl DubboClient {
         }
 
         let port = self.port(invocation.interface)?;
+        if head.headers.contains_key(HEADER_STRICT_PATH) {
+            self.check_target(&frame, invocation.interface)?;
+        }
+
         let id = frame.id;
         let is_two_way = frame.is_two_way();
         let mut response = self.exchange(port, frame).await?;
@@ -110,6 +115,21 @@ impl DubboClient {
         Err(Problem::new(
             Code::Forbidden,
             "a subscription cannot restrict the protocol dubbo; use the protocol tri, or request a flow rule",
+        ))
+    }
+
+    /// Refuses a frame that could evade the prefix of a traffic policy, by reaching another interface than `interface`.
+    fn check_target(&self, frame: &Frame, interface: &str) -> Result<(), Problem> {
+        let paths = lock(&self.context.registrations).service_paths(interface);
+        if frame.calls_only(&paths.iter().map(String::as_str).collect::<Vec<_>>()) {
+            return Ok(());
+        }
+
+        Err(Problem::new(
+            Code::Forbidden,
+            format!(
+                "a traffic policy with a prefix covers this caller, and the call's attachments could select another service than {interface}; send only strings as attachments and leave `path` unchanged, or use the protocol tri"
+            ),
         ))
     }
 
