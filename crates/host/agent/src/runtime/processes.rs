@@ -189,7 +189,7 @@ impl Processes {
             tracing::error!(path = %dir.display(), %error, "cannot write an application's files");
             self.has_written_files = false;
             self.write_failures.insert(
-                workload.name.clone(),
+                workload.name.to_string(),
                 format!("cannot get its files: {error}"),
             );
         }
@@ -202,7 +202,7 @@ impl Processes {
         {
             return Some((Dependency::Release, failure));
         }
-        if let Some(failure) = self.write_failures.get(&workload.name) {
+        if let Some(failure) = self.write_failures.get(workload.name.as_str()) {
             return Some((Dependency::Credentials, Some(failure.clone())));
         }
 
