@@ -102,7 +102,7 @@ pub fn main() -> Result<(), RunError> {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
             // Maven has already logged its errors.
-            if !matches!(&error, RunError::Step { cause, .. } if matches!(**cause, RunError::Maven { .. }))
+            if !matches!(&error, RunError::Step { cause, .. } if matches!(**cause, RunError::Java(JavaError::Maven { .. })))
             {
                 run.log.line(&format!("error: {error}"));
             }
