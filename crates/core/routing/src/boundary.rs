@@ -111,18 +111,38 @@ impl LenientPath {
     }
 
     /// Whether a server could resolve the path to `prefix`, or to a path below `prefix`.
-    ///
-    /// Dubbo's generic call `/shop.Pricing/$invoke` names its method in an argument, and so matches every method of
-    /// `shop.Pricing`.
     pub fn may_start_with(&self, prefix: &str) -> bool {
         let mut names = self.names.iter();
         self.has_parent_segment
+            || self.may_call(prefix)
             || named_segments(prefix.as_bytes()).all(|expected| {
-                names.next().is_some_and(|name| {
-                    name.eq_ignore_ascii_case(expected)
-                        || matches!(&name[..], b"$invoke" | b"$invokeAsync")
-                })
+                names
+                    .next()
+                    .is_some_and(|name| name.eq_ignore_ascii_case(expected))
             })
+    }
+
+    /// Whether Dubbo could resolve the path to the interface or method that `prefix` names, such as `/shop.Pricing/quote`.
+    ///
+    /// Dubbo also accepts a context path or a group before the interface, a version after the interface, and a signature
+    /// or a format after the method: `/retail/shop.Pricing:1.0/quote~S.json`. A generic call can run any method.
+    fn may_call(&self, prefix: &str) -> bool {
+        // The dot of a Java package distinguishes an interface from other segments.
+        let mut expected =
+            named_segments(prefix.as_bytes()).skip_while(|name| !name.contains(&b'.'));
+        let (Some(interface), method, None) = (expected.next(), expected.next(), expected.next())
+        else {
+            return false;
+        };
+
+        self.names.windows(2).any(|pair| {
+            let called = before(&pair[1], b".~");
+            before(&pair[0], b":").eq_ignore_ascii_case(interface)
+                && method.is_none_or(|method| {
+                    called.eq_ignore_ascii_case(method)
+                        || called.to_ascii_lowercase().starts_with(b"$invoke")
+                })
+        })
     }
 }
 

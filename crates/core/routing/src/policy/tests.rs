@@ -66,9 +66,7 @@ fn matches_caller_and_every_spelling_of_the_path() {
         ("front", "//V1;a/./%6frders", true),
         ("front", "/x/..;/v1/orders", true),
         ("front", "/v1/orders/..%2fx", true),
-        ("front", "/v1/$invoke", true),
-        ("front", "/v1/%24invokeAsync", true),
-        ("front", "/v2/$invoke", false),
+        ("front", "/x/v1/orders", false),
         ("front", "/v1/orders-old", false),
         ("front", "/v1", false),
         ("other", "/v1/orders", false),
@@ -81,6 +79,26 @@ fn matches_caller_and_every_spelling_of_the_path() {
             fixture.enforcer.deadline(&ticket).is_some(),
             expected,
             "{caller} {path}"
+        );
+    }
+}
+
+#[test]
+fn matches_every_spelling_of_a_dubbo_method() {
+    for (prefix, path, expected) in [
+        ("/shop.Pricing/quote", "/shop.Pricing/$invoke", true),
+        ("/shop.Pricing/quote", "/shop.Pricing/%24invokeAsync", true),
+        ("/shop.Pricing/quote", "/shop.Pricing/quote.json", true),
+        ("/shop.Pricing/quote", "/shop.Pricing/quote~S", true),
+        ("/shop.Pricing", "/retail/shop.Pricing:1.0/quote", true),
+        ("/retail/shop.Pricing", "/shop.Pricing/quote", true),
+        ("/shop.Pricing/quote", "/shop.Pricing/quoteAll", false),
+        ("/shop.Pricing", "/shop.PricingAdmin/$invoke", false),
+    ] {
+        assert_eq!(
+            LenientPath::new(path).may_start_with(prefix),
+            expected,
+            "{prefix} {path}"
         );
     }
 }

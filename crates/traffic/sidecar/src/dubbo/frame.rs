@@ -274,7 +274,13 @@ impl Frame {
             && !paths.is_empty()
             && entries.iter().all(|(key, value)| match *key {
                 "" => false,
-                "path" => paths.contains(value),
+                // A context path can precede the interface.
+                "path" => {
+                    paths.contains(value)
+                        || value
+                            .rsplit_once('/')
+                            .is_some_and(|(_, name)| name == invocation.interface)
+                }
                 _ => true,
             })
     }
@@ -357,8 +363,9 @@ mod tests {
 
     #[test]
     fn hessian_cannot_hide_another_service() {
-        let cases: [(&str, &[u8], bool); 9] = [
+        let cases: [(&str, &[u8], bool); 10] = [
             ("", b"HZ", true),
+            ("", b"H\x04path\x05ctx/AZ", true),
             ("[[ILa/B;", b"NNH\x01n\x91\x04path\x01AZ", true),
             ("", b"H\x04path\x01BZ", false),
             ("", b"H\x04path\x01B\x04path\x01AZ", false),

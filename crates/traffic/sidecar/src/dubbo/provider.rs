@@ -128,7 +128,7 @@ impl DubboClient {
         Err(Problem::new(
             Code::Forbidden,
             format!(
-                "a traffic policy with a prefix covers this caller, and the call's attachments could select another service than {interface}; send only strings as attachments and leave `path` unchanged, or use the protocol tri"
+                "a traffic policy with a prefix covers this caller, and the sidecar cannot verify that the call reaches {interface}; use the protocol tri, or see the limits in docs/reference/traffic-policies.md"
             ),
         ))
     }
