@@ -197,8 +197,9 @@ const steps = {
       .getByRole('link')
       .click();
     await heading('unit-2 in chengdu-2').waitFor();
-    for (const table of ['Slow statements', 'Locks', 'Bloat']) {
-      await page.getByRole('region', { name: table, exact: true }).getByRole('cell').first().waitFor();
+    for (const topic of ['Growth', 'Top statements']) {
+      await button(topic).click();
+      await page.getByRole('region', { name: topic, exact: true }).getByRole('cell').first().waitFor();
     }
     await checkPage('database');
     await navigate('Applications');

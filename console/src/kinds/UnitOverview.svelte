@@ -2,6 +2,7 @@
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
+  import DatabaseHealth from '../components/databases/DatabaseHealth.svelte';
   import UnitBackups from '../components/databases/UnitBackups.svelte';
   import UnitMaintenance from '../components/databases/UnitMaintenance.svelte';
   import EventTimeline from '../components/operations/EventTimeline.svelte';
@@ -30,7 +31,7 @@
   <NoticeList notices={notices.filter(({ scope }) => scope !== undefined)} />
   {#if !session.isTenantUser}<Topology status={live.status} units={[name]} />{/if}
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>
-  {#if session.can('databases.list')}<UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}
+  {#if session.can('databases.list')}<DatabaseHealth unit={name} /><UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}
   <MetricPanels panels={panelsOf.unit(name)} />
   {#if latest}
     <Section title={operationTitle(latest)} href={pathTo('operations', latest.metadata.name)}><EventTimeline operation={latest} /></Section>

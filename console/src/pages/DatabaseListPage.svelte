@@ -2,6 +2,7 @@
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
+  import DatabaseHealth from '../components/databases/DatabaseHealth.svelte';
   import FleetTable from '../components/databases/FleetTable.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
   import Loading from '../components/ui/Loading.svelte';
@@ -20,7 +21,7 @@
 {#if live.status}
   <p class="subtitle">{t().resources.healthy(all.filter((database) => databaseTone(database) === 'ok').length, all.length)}</p>
   <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
-  {#if session.can('databases.list')}<Section title={t().backups.fleet}><FleetTable {filter} /></Section>{/if}
+  {#if session.can('databases.list')}<Section title={t().backups.fleet}><FleetTable {filter} /></Section><DatabaseHealth />{/if}
   <Section title={t().fields.replicas}><DatabaseTable items={filter ? all.filter(matches) : all} /></Section>
 {:else}
   <Loading />

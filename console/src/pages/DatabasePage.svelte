@@ -3,11 +3,11 @@
   import type { ReplicaHealth } from '../api/generated';
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
+  import DatabaseHealth from '../components/databases/DatabaseHealth.svelte';
   import MoveButton from '../components/operations/MoveButton.svelte';
   import RebuildDialog from '../components/operations/RebuildDialog.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
-  import DatabaseActivity from '../components/telemetry/DatabaseActivity.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
@@ -70,7 +70,7 @@
   />
   <Section title={t().fields.replicas}><DatabaseTable items={databasesOf(view)} /></Section>
   <MetricPanels panels={panelsOf.database(unit, dc)} />
-  {#if session.can('metrics.read')}<DatabaseActivity {unit} {dc} />{/if}
+  {#if session.can('databases.list')}<DatabaseHealth {unit} />{/if}
   <RelatedOperations plural="units" names={[unit]} />
   <RecentLogs query="process=postgres" {unit} {dc} />
 {:else if live.status}

@@ -38,6 +38,8 @@ cases! { setup:
     grant_write_access => "grant-write-access",
     migrate => "migrate",
     #[ignore = "extended: a fault at every step"]
+    rebuild_indexes => "rebuild-indexes",
+    #[ignore = "extended: a fault at every step"]
     reconcile_unit => "reconcile-unit",
     #[ignore = "extended: a fault at every step"]
     reindex_database => "reindex-database",
@@ -54,6 +56,8 @@ cases! { setup:
     update_database => "update-database",
     #[ignore = "extended: a fault at every step"]
     upgrade_database => "upgrade-database",
+    #[ignore = "extended: a fault at every step"]
+    vacuum_database => "vacuum-database",
     #[ignore = "extended: a fault at every step"]
     verify_backup => "verify-backup",
 }
@@ -160,6 +164,8 @@ impl DatabaseCase {
                 Command::Backup { .. }
                 | Command::CancelSession { .. }
                 | Command::Migrate { .. }
+                | Command::RebuildIndexes { .. }
+                | Command::Vacuum { .. }
                 | Command::Restore { .. } => true,
                 _ => false,
             };
@@ -215,7 +221,8 @@ impl DatabaseCase {
     fn verify_success(&self) {
         let changes = self.changes();
         let expected = match self.kind.as_str() {
-            "backup" | "cancel-session" | "fleet" | "restore" | "verify-backup" => 1,
+            "backup" | "cancel-session" | "fleet" | "rebuild-indexes" | "restore"
+            | "vacuum-database" | "verify-backup" => 1,
             "migrate" | "restore-application" => 2,
             // Copy, backup, seal and takeover.
             "roll-back-upgrade" | "split-unit" | "upgrade-database" => 4,

@@ -13,7 +13,7 @@ use dujiang_workflow::Driver as _;
 use serde_json::{Value, json};
 
 /// The workflows of which only one may change a database at a time.
-const CHANGES: &str = "finalize-import finalize-upgrade import-database import-dump migrate reindex-database \
+const CHANGES: &str = "finalize-import finalize-upgrade import-database import-dump migrate rebuild-indexes reindex-database \
     restore-application roll-back-import roll-back-upgrade split-unit update-database upgrade-database";
 const UPGRADES: &str = "upgrade-platform roll-back-platform finalize-platform";
 const WAVES: &str = "migrate-wave fall-back recover-wave";
@@ -75,7 +75,7 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
     ),
     ("rollback", "rollback", "rollback"),
     (
-        "backup rotate-credentials reconcile-unit pipeline-run",
+        "backup rotate-credentials reconcile-unit pipeline-run vacuum-database",
         "",
         "",
     ),

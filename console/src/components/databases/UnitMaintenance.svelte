@@ -44,6 +44,8 @@
       {#if imported?.stage === 'switched'}{@render action('roll-back-import', 'databases.transfer')}{/if}
       {#if imported && imported.stage !== 'copying'}{@render action('finalize-import', 'databases.transfer')}{/if}
       {#if unit.status.conditions?.some(({ type }) => type === 'VersionsMatch')}{@render action('reindex-database')}{/if}
+      {@render action('vacuum-database')}
+      {@render action('rebuild-indexes')}
       {@render action('rotate-credentials')}
     </div>
   {/snippet}

@@ -81,6 +81,8 @@ export const messages = {
     migrate: 'Migrate schema',
     'reconcile-unit': 'Reconcile after a promotion',
     'reindex-database': 'Reindex',
+    'vacuum-database': 'Vacuum',
+    'rebuild-indexes': 'Rebuild indexes',
     'rotate-credentials': 'Rotate passwords',
     'grant-write-access': 'Grant write access',
     fleet: 'Fleet operation',
@@ -161,6 +163,8 @@ export const messages = {
       'Its current certificates work until they expire, or platform-ca is rotated.',
     ],
     'reindex-database': ['The indexes that depend on a changed collation are rebuilt on the primary. A table cannot be used while one of its indexes is being rebuilt.'],
+    'vacuum-database': ['All tables are vacuumed and analyzed on the primary. The application keeps reading and writing.'],
+    'rebuild-indexes': ['The application’s indexes are rebuilt one at a time. The application keeps reading and writing, but its schema changes wait.'],
     'rotate-credentials': [
       'The application gets a new database password. Open sessions continue.',
     ],

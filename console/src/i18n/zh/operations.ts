@@ -81,6 +81,8 @@ export const messages = {
     migrate: '迁移表结构',
     'reconcile-unit': '强制升主后对账',
     'reindex-database': '重建索引',
+    'vacuum-database': '清理',
+    'rebuild-indexes': '在线重建索引',
     'rotate-credentials': '轮换密码',
     'grant-write-access': '授予写权限',
     fleet: '批量操作',
@@ -161,6 +163,8 @@ export const messages = {
       '其现有证书在到期或轮换 platform-ca 之前仍然有效。',
     ],
     'reindex-database': ['在主库上重建依赖于已变更排序规则的索引。重建某个索引期间，其所在的表不可使用。'],
+    'vacuum-database': ['在主库上清理并分析所有表。应用可照常读写。'],
+    'rebuild-indexes': ['逐个重建应用的索引。应用可照常读写，但表结构变更需要等待。'],
     'rotate-credentials': [
       '应用将获得新的数据库密码，已有会话不受影响。',
     ],

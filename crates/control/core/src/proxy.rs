@@ -25,6 +25,8 @@ pub const FROM: &str = "dujiang-from";
 /// How long this server waits for the response headers of a telemetry collector. The limit leaves time to try a second
 /// collector within the same request.
 const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(9);
+const QUERY_FAILED: &str =
+    "Prometheus timed out or failed during the query; narrow the query, or try again later";
 /// How long a collector that has failed a request is tried last.
 const DEMOTION_TIME: Duration = Duration::from_secs(30);
 /// Longest wait for the next bytes of an agent's response.
@@ -274,7 +276,7 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
         let detail = if matches!(failure, CollectorFailure::Unanswered) {
             "the telemetry collector did not answer; try again, and see `dujiang logs telemetry` if the error persists"
         } else {
-            "Prometheus timed out or failed during the query; narrow the query, or try again later"
+            QUERY_FAILED
         };
         // The status is not 503, at which clients would try the next control server.
         return Err(ApiError::new(Code::EngineFailed, detail));
@@ -322,15 +324,9 @@ async fn ask_collector(
 /// Evaluates a PromQL instant query on a telemetry collector, over all tenants' series, and returns one value for each
 /// resulting series. Returns `None` if the query fails, no collector responds, or no series matches.
 pub async fn query(cluster: &Cluster, promql: &str) -> Option<Vec<f64>> {
-    let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)])
-        .ok()?;
-    let request = Request::get(format!("{}?{}", url.path(), url.query()?))
-        .body(Body::empty())
-        .ok()?;
-    let body = body::read(to_collector(cluster, request).await.ok()?.into_body())
+    let response = ask_prometheus(cluster, "query", &[("query", promql)])
         .await
         .ok()?;
-    let response: serde_json::Value = serde_json::from_slice(&body).ok()?;
 
     let series = response
         .pointer("/data/result")?
@@ -340,6 +336,88 @@ pub async fn query(cluster: &Cluster, promql: &str) -> Option<Vec<f64>> {
         .iter()
         .map(|sample| sample.pointer("/value/1")?.as_str()?.parse().ok())
         .collect()
+}
+
+/// One series in the result of [`query_range`].
+#[derive(Debug)]
+pub struct RangeSeries {
+    /// The labels that identify the series.
+    pub labels: BTreeMap<String, String>,
+    /// One value for each point in time, oldest first; `None` where the series has no finite value.
+    pub values: Vec<Option<f64>>,
+}
+
+impl RangeSeries {
+    /// The value of a label, which is empty if the series lacks the label.
+    pub fn label(&self, name: &str) -> &str {
+        self.labels.get(name).map_or("", String::as_str)
+    }
+}
+
+/// Evaluates PromQL over all tenants' series, at `points` times that are `step_s` seconds apart and end now. Fails if no
+/// collector responds, or Prometheus rejects the query.
+pub async fn query_range(
+    cluster: &Cluster,
+    promql: &str,
+    step_s: u32,
+    points: u32,
+) -> ApiResult<Vec<RangeSeries>> {
+    #[derive(serde::Deserialize)]
+    struct Series {
+        metric: BTreeMap<String, String>,
+        values: Vec<(i64, String)>,
+    }
+
+    let end = cluster.now().as_second();
+    let time = |steps_ago: u32| end - i64::from(steps_ago) * i64::from(step_s);
+    let parameters = [
+        ("query", promql),
+        ("start", &time(points.saturating_sub(1)).to_string()),
+        ("end", &end.to_string()),
+        ("step", &step_s.to_string()),
+    ];
+    let response = ask_prometheus(cluster, "query_range", &parameters).await?;
+
+    // Prometheus' own error could name the series of any tenant.
+    let all: Vec<Series> = serde::Deserialize::deserialize(&response["data"]["result"])
+        .map_err(|_| ApiError::new(Code::EngineFailed, QUERY_FAILED))?;
+
+    let align = |series: Series| {
+        let samples = BTreeMap::from_iter(series.values);
+        let value = |steps_ago| {
+            samples
+                .get(&time(steps_ago))?
+                .parse()
+                .ok()
+                .filter(|value: &f64| value.is_finite())
+        };
+        RangeSeries {
+            labels: series.metric,
+            values: (0..points).rev().map(value).collect(),
+        }
+    };
+    Ok(all.into_iter().map(align).collect())
+}
+
+async fn ask_prometheus(
+    cluster: &Cluster,
+    endpoint: &str,
+    parameters: &[(&str, &str)],
+) -> ApiResult<serde_json::Value> {
+    const RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+    let encoded = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(parameters)
+        .finish();
+    let request = Request::get(format!("/api/v1/{endpoint}?{encoded}"))
+        .body(Body::empty())
+        .map_err(ApiError::internal)?;
+    let body = to_collector(cluster, request).await?.into_body();
+
+    let bytes = axum::body::to_bytes(body, RESPONSE_BYTES_MAX)
+        .await
+        .unwrap_or_default();
+    serde_json::from_slice(&bytes).map_err(|_| ApiError::new(Code::EngineFailed, QUERY_FAILED))
 }
 
 /// Builds, but does not send, a request to the control server on another host. The request is authenticated with this

@@ -14,6 +14,7 @@ mod expiry;
 pub mod file_backups;
 mod final_backup;
 mod handlers;
+mod health;
 mod import_adoption;
 mod import_source;
 mod keys;
@@ -59,6 +60,7 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
         .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
     extensions.record::<applied::Checksums>(dujiang_control_core::cache::APPLIED_MIGRATIONS_PREFIX);
+    health::routes(&mut extensions.routes);
     import_source::routes(&mut extensions.routes);
     dump_relay::routes(&mut extensions.routes);
     extensions.state(dump_relay::DumpRelays::default());

@@ -31,12 +31,21 @@ enum Domain {
     Duration(u64, u64),
 }
 
+/// The parameter that makes a database load the module `auto_explain`, and log the plans of slower statements.
+pub const AUTO_EXPLAIN: &str = "auto_explain.log_min_duration";
+
 const MB: u64 = 1 << 10;
 const GB: u64 = 1 << 20;
 const DAY: u64 = 86_400_000;
 
 const PARAMETERS: &[(&str, Domain)] = &[
+    (AUTO_EXPLAIN, Domain::Duration(10, DAY)),
     ("autovacuum_analyze_scale_factor", Domain::Real(0.0, 100.0)),
+    // The maximum is half of the age at which the alert TransactionIdWraparound fires.
+    (
+        "autovacuum_freeze_max_age",
+        Domain::Integer(100_000, 500_000_000),
+    ),
     ("autovacuum_max_workers", Domain::Integer(1, 16)),
     ("autovacuum_naptime", Domain::Duration(1_000, DAY)),
     ("autovacuum_vacuum_cost_limit", Domain::Integer(1, 10_000)),

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::health::HealthProbe;
 use crate::import::ImportCommand;
 use crate::lineage::BackupSource;
 pub use crate::publisher::Publisher;
@@ -99,6 +100,25 @@ pub enum Command {
     },
     /// Lists the client sessions on the database server, each as a `DatabaseSession`.
     ListSessions,
+    /// Returns the primary's rows of a health report, each as `HealthValues`.
+    Examine(HealthProbe),
+    /// Returns the `StatementPlan` of a statement that the primary has run.
+    Explain {
+        /// The statement's `queryid` in `pg_stat_statements`.
+        query_id: i64,
+    },
+    /// Vacuums and analyzes the primary's tables. Returns a sentence about the result.
+    Vacuum {
+        /// The only table to vacuum.
+        table: Option<String>,
+        /// Whether to freeze all rows.
+        freeze: bool,
+    },
+    /// Rebuilds the primary's indexes without blocking writes. Returns a sentence about the result.
+    RebuildIndexes {
+        /// The only table whose indexes are rebuilt.
+        table: Option<String>,
+    },
     /// Reconciles a copy with the application's other databases. Returns the `ReconciliationReport`.
     Reconcile(Box<Reconciliation>),
     /// Runs the application's checks on a copy, once all copies are reconciled.

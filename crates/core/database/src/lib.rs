@@ -5,6 +5,7 @@
 
 pub mod command;
 pub mod fence;
+pub mod health;
 pub mod import;
 pub mod kinds;
 pub mod lineage;

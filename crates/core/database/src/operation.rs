@@ -130,6 +130,25 @@ params! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub to: Option<DcId>,
     }
+    /// Vacuums and analyzes a unit's tables, while the application reads and writes.
+    VacuumDatabase = "vacuum-database", |params| target(&params.database), {
+        /// The unit whose tables are vacuumed.
+        pub database: UnitId,
+        /// The only table to vacuum. Default: all tables, including the system catalogs.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub table: Option<String>,
+        /// Whether to freeze all rows, which prevents transaction ID wraparound.
+        #[serde(default)]
+        pub freeze: bool,
+    }
+    /// Rebuilds a unit's indexes to remove their bloat, while the application reads and writes.
+    RebuildIndexes = "rebuild-indexes", |params| target(&params.database), {
+        /// The unit whose indexes are reindexed.
+        pub database: UnitId,
+        /// The only table whose indexes are rebuilt. Default: all tables of the application.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub table: Option<String>,
+    }
     /// Replaces a unit's database by a database on a later major version of PostgreSQL. Until the upgrade is finalized,
     /// the old database stays in the unit's shadow and replicates from the new database.
     UpgradeDatabase = "upgrade-database", |params| target(&params.database), {
@@ -275,6 +294,21 @@ pub enum FleetJob {
     Migrate(MigrationPlan),
     /// Replaces the passwords of the application's role and of the DBA role in each unit.
     Rotate,
+    /// Vacuums and analyzes each unit's tables.
+    Vacuum {
+        /// The only table to vacuum. Default: all tables, including the system catalogs.
+        table: Option<String>,
+        /// Whether to freeze all rows, which prevents transaction ID wraparound.
+        #[serde(default)]
+        freeze: bool,
+    },
+    /// Reindexes each unit's indexes that depend on a collation whose library has changed.
+    Reindex,
+    /// Rebuilds each unit's indexes without blocking writes.
+    RebuildIndexes {
+        /// The only table whose indexes are rebuilt. Default: all tables of the application.
+        table: Option<String>,
+    },
 }
 
 impl FleetJob {
@@ -301,6 +335,8 @@ impl FleetJob {
             Self::Finalize => "finalize",
             Self::Migrate(_) => "migrate",
             Self::Rotate => "rotate",
+            Self::Vacuum { .. } => "vacuum",
+            Self::Reindex | Self::RebuildIndexes { .. } => "reindex",
         }
     }
 
@@ -328,6 +364,16 @@ impl FleetJob {
                 plan: plan.clone(),
             }),
             Self::Rotate => OperationSpec::new(&RotateCredentials { database }),
+            Self::Vacuum { table, freeze } => OperationSpec::new(&VacuumDatabase {
+                database,
+                table: table.clone(),
+                freeze: *freeze,
+            }),
+            Self::Reindex => OperationSpec::new(&ReindexDatabase { database, to: None }),
+            Self::RebuildIndexes { table } => OperationSpec::new(&RebuildIndexes {
+                database,
+                table: table.clone(),
+            }),
         }
     }
 }

@@ -156,7 +156,7 @@ impl ConfigFiles {
         let values = parameters(settings, state, self, name);
         let managed = main_text(&values);
         let hba = hba_text(settings, state.open);
-        let main = with_custom(&managed, &written.custom);
+        let main = with_custom(&managed, &written.custom, installation);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
         written.main = Some(main);
@@ -208,7 +208,7 @@ impl ConfigFiles {
         let is_changed = written.main.is_some() && written.custom != custom;
         if is_changed {
             self.revert(&written, installation)?;
-            let main = with_custom(&written.managed, &custom);
+            let main = with_custom(&written.managed, &custom, installation);
             installation.write_private(&self.main(), &main)?;
             written.main = Some(main);
         }
@@ -518,14 +518,11 @@ fn parameters(
         ("primary_slot_name", slot),
         // A crash ends the epoch and must lead to an election.
         ("restart_after_crash", "off".to_owned()),
-        // Loaded only if installed: a missing library prevents startup.
         (
             "shared_preload_libraries",
             settings
                 .installation
-                .stat_statements_library()
-                .map(|path| path.display().to_string())
-                .unwrap_or_default(),
+                .preload_libraries(&["pg_stat_statements"]),
         ),
         ("logging_collector", "off".to_owned()),
         ("log_destination", "stderr".to_owned()),
@@ -554,8 +551,21 @@ fn main_text(values: &[(&str, String)]) -> String {
 }
 
 /// Appends a unit's own parameters, which override earlier lines. Validation has restricted their names and characters.
-fn with_custom(managed: &str, custom: &BTreeMap<String, String>) -> String {
+fn with_custom(
+    managed: &str,
+    custom: &BTreeMap<String, String>,
+    installation: &Installation,
+) -> String {
     let mut text = managed.to_owned();
+    if custom.contains_key(dujiang_api::parameters::AUTO_EXPLAIN) {
+        let libraries = installation.preload_libraries(&["pg_stat_statements", "auto_explain"]);
+        let _ = writeln!(
+            text,
+            "shared_preload_libraries = '{}'",
+            libraries.replace('\'', "''")
+        );
+    }
+
     for (name, value) in custom
         .iter()
         .filter(|(name, value)| dujiang_api::parameters::check(name, value).is_ok())

@@ -185,10 +185,16 @@ impl Installation {
         self.bin.join(program)
     }
 
-    /// The `pg_stat_statements` library, if this build includes it.
-    pub(crate) fn stat_statements_library(&self) -> Option<PathBuf> {
-        let library = self.bin.with_file_name("lib").join("pg_stat_statements.so");
-        library.is_file().then_some(library)
+    /// The value of `shared_preload_libraries` for those of `modules` that this build includes. A missing library would
+    /// prevent the server's start.
+    pub(crate) fn preload_libraries(&self, modules: &[&str]) -> String {
+        let paths: Vec<String> = modules
+            .iter()
+            .map(|module| self.bin.with_file_name("lib").join(format!("{module}.so")))
+            .filter(|library| library.is_file())
+            .map(|library| library.display().to_string())
+            .collect();
+        paths.join(",")
     }
 
     /// The Unix user as which PostgreSQL's programs run: `postgres` if the agent is root. `None` means the agent's own

@@ -70,6 +70,7 @@ pub mod test_promotion;
 mod tool_progress;
 mod unproven_promotion;
 pub mod wal;
+mod workbench;
 mod write_restriction;
 
 pub use drain::Drained;

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::error::PostgresError;
 use crate::replica::{MetricsSession, Replica, Sample};
 use crate::sql::{Session, field};
+use crate::workbench::fragments::{index_bloat, is_platform_statement, redacted_query};
 
 /// The time limit for collecting all metrics of one database. A database that takes longer is reported as down, with
 /// `pg_up 0`.
@@ -64,7 +65,8 @@ const QUERIES: &[Query] = &[
         ],
     },
     Query {
-        sql: "SELECT datname, pg_database_size(oid), age(datfrozenxid) FROM pg_database WHERE datname = current_database()",
+        sql: "SELECT datname, pg_database_size(oid), age(datfrozenxid), mxid_age(datminmxid) \
+            FROM pg_database WHERE datname = current_database()",
         max_age: MINUTE,
         labels: &["datname"],
         metrics: &[
@@ -72,6 +74,10 @@ const QUERIES: &[Query] = &[
             (
                 "pg_database_frozen_age",
                 "Age of the oldest unfrozen transaction ID; writes stop at 2 billion",
+            ),
+            (
+                "pg_database_multixact_age",
+                "Age of the oldest multixact ID",
             ),
         ],
     },
@@ -96,6 +102,52 @@ const QUERIES: &[Query] = &[
                 "Seconds the longest transaction has lasted",
             ),
         ],
+    },
+    // `CPU` always has a row, which distinguishes an idle database from a missed scrape.
+    Query {
+        sql: "SELECT event, sum(sessions) FROM (SELECT coalesce(wait_event_type || ':' || wait_event, 'CPU'), 1 \
+            FROM pg_stat_activity WHERE backend_type = 'client backend' AND state = 'active' \
+            AND usename NOT IN ('dujiang', 'dujiang_replication') UNION ALL SELECT 'CPU', 0) AS active (event, sessions) GROUP BY 1",
+        max_age: Duration::ZERO,
+        labels: &["wait_event"],
+        metrics: &[(
+            "pg_stat_activity_active_sessions",
+            "Active client sessions by wait event",
+        )],
+    },
+    // The application's role has the database's name. The platform's own maintenance waits without delaying a customer.
+    Query {
+        sql: "SELECT (SELECT count(*) FROM pg_stat_activity WHERE usename = rolname AND backend_type = 'client backend'), rolconnlimit, \
+            (SELECT coalesce(extract(epoch FROM clock_timestamp() - min(waitstart)), 0) \
+                FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND usename = rolname AND locktype <> 'advisory') \
+            FROM pg_roles WHERE rolname = current_database() AND NOT pg_is_in_recovery()",
+        max_age: Duration::ZERO,
+        labels: &[],
+        metrics: &[
+            (
+                "pg_roles_connections",
+                "Connections of the application's role",
+            ),
+            (
+                "pg_roles_connection_limit",
+                "Connection limit of the application's role",
+            ),
+            (
+                "pg_locks_max_wait_seconds",
+                "Longest current lock wait of the application",
+            ),
+        ],
+    },
+    Query {
+        sql: "SELECT slot_name, CASE wal_status WHEN 'lost' THEN 1 ELSE pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) \
+            / nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), 0) END \
+            FROM pg_replication_slots WHERE NOT pg_is_in_recovery() AND NOT temporary",
+        max_age: MINUTE,
+        labels: &["slot_name"],
+        metrics: &[(
+            "pg_replication_slot_retained_ratio",
+            "WAL that a slot retains, as a fraction of the limit",
+        )],
     },
     Query {
         sql: "SELECT application_name, pg_wal_lsn_diff(sent_lsn, replay_lsn), coalesce(extract(epoch FROM flush_lag), 0), \
@@ -151,7 +203,7 @@ const QUERIES: &[Query] = &[
             ),
         ],
     },
-    // The 20 statements with the highest total time. Their text is normalized and contains no customer data.
+    // The application's 20 statements with the highest total time.
     Query {
         sql: STATEMENTS,
         max_age: MINUTE,
@@ -167,7 +219,7 @@ const QUERIES: &[Query] = &[
     },
     // Expensive, and changes only with a vacuum.
     Query {
-        sql: INDEXES,
+        sql: index_bloat!(20),
         max_age: HOUR,
         labels: &["relname", "indexrelname"],
         metrics: &[
@@ -180,37 +232,16 @@ const QUERIES: &[Query] = &[
     },
 ];
 
-const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(left(min(query), 300), '\\s+', ' ', 'g'), 120), sum(calls), \
-    sum(total_exec_time) / 1000, sum(rows) FROM dujiang.pg_stat_statements WHERE queryid IS NOT NULL \
-    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-    GROUP BY queryid ORDER BY sum(total_exec_time) DESC LIMIT 20";
-
-/// SQL that selects the size and the estimated bloat of the 20 largest B-tree indexes, in bytes, for the metrics.
-///
-/// Bloat is the actual size minus the ideal size. The ideal size is one metapage plus leaf pages at fillfactor 90. A
-/// tuple has a 4-byte line pointer, an 8-byte header, 8 more bytes if it has nulls, and its values padded to 8 bytes. A
-/// page has 8,192 bytes with 40 of overhead. The formula ignores deduplication, so it underestimates the bloat of an
-/// index with many equal keys. Sources: PostgreSQL manual, "Database Page Layout", and
-/// <https://github.com/ioguix/pgsql-bloat-estimation>.
-const INDEXES: &str = "
-    WITH largest AS (
-        SELECT indexrelid, indrelid, indkey, relname, relpages, reltuples
-        FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
-        WHERE relam = (SELECT oid FROM pg_am WHERE amname = 'btree') AND reltuples > 0
-            AND indrelid >= 16384 AND relnamespace <> 'pg_toast'::regnamespace
-        ORDER BY relpages DESC, relname LIMIT 20
-    )
-    SELECT pg_class.relname, largest.relname, largest.relpages::bigint * 8192,
-        greatest(0, largest.relpages - 1 - ceil(largest.reltuples / floor((8192 - 40) * 0.9 / bytes))) * 8192
-    FROM largest JOIN pg_class ON pg_class.oid = indrelid CROSS JOIN LATERAL (
-        SELECT 4 + 8 + CASE WHEN max(stanullfrac) > 0 THEN 8 ELSE 0 END
-            + 8 * ceil(sum((1 - stanullfrac) * stawidth) / 8) AS bytes
-        FROM unnest(indkey) WITH ORDINALITY AS part (attribute, place) LEFT JOIN pg_statistic
-            -- Statistics of an expression belong to the index.
-            ON starelid = CASE attribute WHEN 0 THEN indexrelid ELSE indrelid END
-            AND staattnum = CASE attribute WHEN 0 THEN place ELSE attribute END AND NOT stainherit
-        HAVING count(stawidth) = count(*)
-    ) AS entry";
+const STATEMENTS: &str = concat!(
+    "SELECT queryid, left(",
+    redacted_query!(),
+    ", 120), calls, seconds, rows FROM (
+        SELECT queryid, min(query) AS query, sum(calls) AS calls, sum(total_exec_time) / 1000 AS seconds, sum(rows) AS rows
+        FROM dujiang.pg_stat_statements
+        WHERE queryid IS NOT NULL AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND NOT ",
+    is_platform_statement!(),
+    " GROUP BY queryid ORDER BY seconds DESC LIMIT 20) AS top"
+);
 
 /// Collects PostgreSQL's metrics from the replicas concurrently. A replica that does not respond yields only `pg_up 0`.
 pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {

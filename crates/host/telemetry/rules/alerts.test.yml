@@ -250,6 +250,69 @@ tests:
               summary: "The database of unit u is full and refuses new data"
               runbook_url: docs/runbooks/DatabaseFull.md
 
+  - name: PostgreSQL is in trouble on one unit, and an application forges the same for another unit
+    interval: 1m
+    input_series:
+      - { series: 'pg_database_frozen_age{job="agent",unit="u"}', values: "1100000000x8" }
+      - { series: 'pg_database_frozen_age{job="agent",unit="v"}', values: "200000000x8" }
+      - { series: 'pg_database_frozen_age{job="shop",unit="v"}', values: "1100000000x8" }
+      - { series: 'pg_roles_connections{job="agent",unit="u"}', values: "299x8" }
+      - { series: 'pg_roles_connections{job="agent",unit="v"}', values: "200x8" }
+      - { series: 'pg_roles_connections{job="shop",unit="v"}', values: "299x8" }
+      - { series: 'pg_roles_connection_limit{job="agent",unit="u"}', values: "300x8" }
+      - { series: 'pg_roles_connection_limit{job="agent",unit="v"}', values: "300x8" }
+      - { series: 'pg_roles_connection_limit{job="shop",unit="v"}', values: "300x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="u"}', values: "4000x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="v"}', values: "600x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="shop",unit="v"}', values: "4000x8" }
+      - { series: 'pg_replication_is_replica{job="agent",unit="u"}', values: "0x8" }
+      - { series: 'pg_replication_is_replica{job="agent",unit="v"}', values: "0x8" }
+      - { series: 'pg_replication_is_replica{job="shop",unit="v"}', values: "0x8" }
+      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="u"}', values: "30x8" }
+      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="v"}', values: "1x8" }
+      - { series: 'pg_locks_max_wait_seconds{job="shop",unit="v"}', values: "30x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="u"}', values: "0.6x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="v"}', values: "0.1x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="shop",unit="v"}', values: "0.6x8" }
+      - { series: 'dujiang_control_unit_serving{unit="u"}', values: "1x8" }
+      - { series: 'dujiang_control_unit_serving{unit="v"}', values: "1x8" }
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: TransactionIdWraparound
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "The database of unit u has used half of its transaction IDs, and needs a vacuum"
+              runbook_url: docs/runbooks/TransactionIdWraparound.md
+      - eval_time: 7m
+        alertname: ConnectionsAlmostExhausted
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "The application of unit u uses more than 90% of its database connections"
+              runbook_url: docs/runbooks/ConnectionsAlmostExhausted.md
+      - eval_time: 7m
+        alertname: LongTransaction
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "A transaction on the primary of unit u has been open for more than an hour"
+              runbook_url: docs/runbooks/LongTransaction.md
+      - eval_time: 7m
+        alertname: LockWaitLong
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "Statements on unit u keep waiting for locks"
+              runbook_url: docs/runbooks/LockWaitLong.md
+      - eval_time: 7m
+        alertname: ReplicationSlotLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "A replication slot of unit u retains more than half of the permitted WAL"
+              runbook_url: docs/runbooks/ReplicationSlotLagging.md
+
   - name: the messages of one unit wait
     interval: 1m
     input_series:

@@ -403,6 +403,50 @@ groups:
           summary: "The database of unit {{ $labels.unit }} is close to its size limit"
           runbook_url: docs/runbooks/DatabaseAlmostFull.md
 
+  # An application can export `pg_` metrics with any label `unit`, so only the agents' series count.
+  - name: postgresql
+    interval: 30s
+    rules:
+      - alert: TransactionIdWraparound
+        expr: >
+          (max by (unit) (pg_database_frozen_age{job="agent"} > 1e9) or max by (unit) (pg_database_multixact_age{job="agent"} > 1e9))
+          and on (unit) platform:unit:may_page
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The database of unit {{ $labels.unit }} has used half of its transaction IDs, and needs a vacuum"
+          runbook_url: docs/runbooks/TransactionIdWraparound.md
+      - alert: ConnectionsAlmostExhausted
+        expr: max by (unit) (pg_roles_connections{job="agent"} / pg_roles_connection_limit{job="agent"} > 0.9)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The application of unit {{ $labels.unit }} uses more than 90% of its database connections"
+          runbook_url: docs/runbooks/ConnectionsAlmostExhausted.md
+      - alert: LongTransaction
+        expr: >
+          max by (unit) (pg_stat_activity_max_tx_duration{job="agent"} > 3600
+          and on (unit, instance) pg_replication_is_replica{job="agent"} == 0)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A transaction on the primary of unit {{ $labels.unit }} has been open for more than an hour"
+          runbook_url: docs/runbooks/LongTransaction.md
+      - alert: LockWaitLong
+        expr: max by (unit) (pg_locks_max_wait_seconds{job="agent"} > 5)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Statements on unit {{ $labels.unit }} keep waiting for locks"
+          runbook_url: docs/runbooks/LockWaitLong.md
+      - alert: ReplicationSlotLagging
+        expr: max by (unit) (pg_replication_slot_retained_ratio{job="agent"} > 0.5)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replication slot of unit {{ $labels.unit }} retains more than half of the permitted WAL"
+          runbook_url: docs/runbooks/ReplicationSlotLagging.md
+
   - name: backups
     interval: 30s
     rules:

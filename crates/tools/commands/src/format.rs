@@ -37,7 +37,12 @@ pub fn seconds(ms: u64) -> String {
 
 /// Formats the time since an event: `40 s`, `12 min`, `3 h` or `5 d`.
 pub fn age(now: Timestamp, since: Timestamp) -> String {
-    match now.duration_since(since).as_secs().max(0) {
+    period(now.duration_since(since).as_secs())
+}
+
+/// Formats a number of seconds in the units of [`age`].
+pub fn period(seconds: i64) -> String {
+    match seconds.max(0) {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
         seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),

@@ -102,7 +102,12 @@ async fn each_tenant_sees_its_own_application() {
         );
     }
 
-    for path in ["/v1/status", "/v1/audit", "/v1/database-status"] {
+    for path in [
+        "/v1/status",
+        "/v1/audit",
+        "/v1/database-status",
+        "/v1/database-health",
+    ] {
         let (_, text) = send(&li, Method::GET, path, &json!({})).await;
         assert!(
             text.contains(&id("emei/web/dev/web")) && !text.contains(&id("emeishan/web/dev/web")),

@@ -104,6 +104,7 @@ impl Replica<'_> {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one match arm per command")]
     pub(super) fn execute(&mut self, command: &Command) -> Result<Value, TaskError> {
         let host = self.host;
         match command {
@@ -135,6 +136,12 @@ impl Replica<'_> {
                 return Ok(
                     json!([{"pid": SESSION_PID, "user": self.unit.spec.application, "blocked_by": [], "query": ""}]),
                 );
+            }
+            Command::Examine(_) => return Ok(json!([{"statement": self.id}])),
+            Command::Explain { .. } => return Ok(json!({"statement": self.id, "plan": []})),
+            Command::Vacuum { .. } | Command::RebuildIndexes { .. } => {
+                require(self.is_primary(), "the replica is not the primary")?;
+                return Ok(json!("done"));
             }
             Command::ListVersions => return Ok(json!(VERSIONS)),
             Command::ProbeDependencies { version } => {

@@ -25,7 +25,7 @@ use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use futures_util::future::try_join_all;
 
-use super::steps::{change_approval, require_repository};
+use super::steps::{change_approval, check_unlinked, require_repository};
 use super::transfer_plan::preflight;
 use super::{migrate, update, verify};
 use crate::agents;
@@ -68,7 +68,11 @@ impl Workflow for FleetWorkflow {
         let units = select(&ctx.cluster, params)?;
         let count = units.len();
         let summary = match &params.job {
-            FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
+            FleetJob::Backup
+            | FleetJob::FullBackup
+            | FleetJob::Verify
+            | FleetJob::Rotate
+            | FleetJob::Vacuum { .. } => {
                 return Ok(Admission::harmless(format!(
                     "{count} units: {}",
                     params.job.name()
@@ -76,6 +80,7 @@ impl Workflow for FleetWorkflow {
             }
             FleetJob::Update(change) => update::validate(change).map(|()| change.to_string())?,
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
+            FleetJob::Reindex | FleetJob::RebuildIndexes { .. } => params.job.name().to_owned(),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
             FleetJob::Migrate(plan) => migrate::describe(&ctx.cluster, plan).await?,
@@ -207,6 +212,11 @@ async fn check(cluster: &Cluster, job: &FleetJob, unit: &UnitId) -> ApiResult<Ve
                 .notes);
         }
         FleetJob::Migrate(plan) => drop(migrate::pending(cluster, &record, &plan).await?),
+        FleetJob::Vacuum { .. } | FleetJob::Reindex => agents::check_current_version(cluster)?,
+        FleetJob::RebuildIndexes { .. } => {
+            agents::check_current_version(cluster)?;
+            check_unlinked(&record)?;
+        }
         FleetJob::Finalize | FleetJob::Rotate => {}
     }
 

@@ -24,6 +24,7 @@ mod steps;
 mod transfer;
 mod transfer_plan;
 mod update;
+mod vacuum;
 pub(crate) mod verify;
 pub(crate) mod write_access;
 
@@ -51,5 +52,7 @@ pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflo
     workflows.register::<restore::RestoreWorkflow>();
     workflows.register::<restore_application::RestoreApplicationWorkflow>();
     workflows.register::<update::UpdateWorkflow>();
+    workflows.register::<vacuum::RebuildIndexesWorkflow>();
+    workflows.register::<vacuum::VacuumWorkflow>();
     workflows.register::<verify::VerifyWorkflow>();
 }

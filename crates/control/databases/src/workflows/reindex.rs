@@ -23,6 +23,7 @@ use dujiang_control_core::operations::{
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_database::report::ReindexOutcome;
+use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, OperationId, UnitId};
 use dujiang_unit::controller::{closure, mismatch, move_rejection};
@@ -32,8 +33,10 @@ use serde::{Deserialize, Serialize};
 
 use super::import_steps::check_open;
 use super::locks::DATABASE;
-use super::steps::{COPY_TIMEOUT_S, change_approval, check_unlinked, retry_on_primary};
-use crate::agents::{self, Poll};
+use super::steps::{
+    COPY_TIMEOUT_S, change_approval, check_unlinked, retry_on_primary, run_on_serving_primary,
+};
+use crate::agents;
 
 /// The number of moves after which a reindex gives up. The limit is low because the unit is closed while the moves keep
 /// failing.
@@ -86,11 +89,7 @@ impl Workflow for ReindexWorkflow {
         ReindexDatabase { database, to }: &ReindexDatabase,
     ) -> ApiResult<Admission> {
         let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        if ctx.cluster.is_platform_upgrading() {
-            return Err(rejected(
-                "hosts of the previous version cannot reindex; run `dujiang platform finalize` first",
-            ));
-        }
+        agents::check_current_version(&ctx.cluster)?;
 
         let summary = match to {
             None => format!("reindex {database}"),
@@ -298,29 +297,17 @@ async fn move_to(
 /// Starts or polls the reindex on the unit's primary. After a move or a failover, the reindex starts over on the new
 /// primary, which may have yet another collation library.
 async fn reindex(cluster: &Cluster, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
-    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
-    if unit.status.phase != Phase::Serving {
-        return Ok(wait(
-            operation,
-            format!("{id} is not serving"),
-            cluster.now(),
-        ));
-    }
-
-    let label = format!("epoch {}", unit.status.epoch);
-    let primary = (&unit, &unit.status.home);
-    let outcome: ReindexOutcome =
-        match agents::poll(cluster, operation, &label, primary, Command::Reindex).await? {
-            Poll::Done(outcome) => outcome,
-            Poll::Running => return Ok(Progress::Waiting),
-            Poll::Unreachable(cause) => return Ok(wait(operation, cause, cluster.now())),
-        };
+    let Some(outcome) =
+        run_on_serving_primary::<ReindexOutcome>(cluster, operation, id, Command::Reindex).await?
+    else {
+        return Ok(Progress::Waiting);
+    };
 
     if !outcome.obstacles.is_empty() {
         return Err(rejected(format!(
             "{}; correct that as the runbook VersionMismatch describes, and run `dujiang db reindex {}` again",
             outcome.obstacles.join("; "),
-            unit.name()
+            name_of(id.as_str())
         )));
     }
 

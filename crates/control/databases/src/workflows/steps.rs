@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Context, wait};
@@ -119,6 +119,47 @@ pub(super) async fn run_job<T: DeserializeOwned>(
         Poll::Running => {}
         Poll::Unreachable(cause) => {
             wait(operation, cause, cluster.now());
+        }
+    }
+
+    Ok(None)
+}
+
+/// Starts or polls a long command on the unit's primary, like [`run_job`]. After a move or a failover, the command starts
+/// over on the new primary.
+pub(super) async fn run_on_serving_primary<T: DeserializeOwned + Send>(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    id: &UnitId,
+    command: Command,
+) -> ApiResult<Option<T>> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    if unit.status.phase != Phase::Serving {
+        wait(operation, format!("{id} is not serving"), cluster.now());
+        return Ok(None);
+    }
+
+    let label = format!("epoch {}", unit.status.epoch);
+    match agents::poll(
+        cluster,
+        operation,
+        &label,
+        (&unit, &unit.status.home),
+        command,
+    )
+    .await
+    {
+        Ok(Poll::Done(result)) => return Ok(Some(result)),
+        Ok(Poll::Running) => {}
+        Ok(Poll::Unreachable(cause)) => {
+            wait(operation, cause, cluster.now());
+        }
+        Err(error) => {
+            // A move can have ended the command's session during the poll.
+            let status = cluster.require::<UnitSpec>(id.as_str()).await?.status;
+            if status.phase == Phase::Serving && status.epoch == unit.status.epoch {
+                return Err(error);
+            }
         }
     }
 

@@ -137,6 +137,14 @@ impl Maintenance {
                 json!(self.delete(&name).await?)
             }
             Command::ListSessions => json!(self.replica.client_sessions().await?),
+            Command::Examine(probe) => json!(Box::pin(self.replica.examine(probe)).await?),
+            Command::Explain { query_id } => json!(Box::pin(self.replica.explain(query_id)).await?),
+            Command::Vacuum { table, freeze } => {
+                json!(Box::pin(self.replica.vacuum(table.as_deref(), freeze)).await?)
+            }
+            Command::RebuildIndexes { table } => {
+                json!(Box::pin(self.replica.rebuild_indexes(table.as_deref())).await?)
+            }
             Command::CancelSession { pid, terminate } => {
                 json!(self.replica.cancel_session(pid, terminate).await?)
             }

@@ -34,3 +34,4 @@ mod stats;
 mod support;
 mod test_promotion;
 mod timelines;
+mod workbench;

@@ -198,7 +198,8 @@ fn bounds(values: &[f64]) -> (f64, f64) {
     )
 }
 
-fn bar(value: f64, min: f64, max: f64) -> char {
+/// The character that shows `value` in a sparkline whose scale runs from `min` to `max`.
+pub fn bar(value: f64, min: f64, max: f64) -> char {
     let ratio = (value - min) / (max - min);
     // A constant series gives NaN, which compares false and selects the lowest bar.
     let above = (1..SPARKLINE_BARS.len())

@@ -1,6 +1,7 @@
 //! `dujiang db`: maintenance of the units' databases.
 
 mod dump;
+mod health;
 mod import;
 pub(super) mod list;
 pub(super) mod migrate;
@@ -27,6 +28,7 @@ use self::selection::Selection;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang db list
+  dujiang db top
   dujiang db psql unit-1
   dujiang db restore unit-1 --to 2026-12-26T09:30:00+08:00
   dujiang db upgrade --all --to 18.6")]
@@ -48,6 +50,8 @@ enum Command {
     /// List the client sessions of a primary, and which of them block others
     #[command(after_help = "Example:\n  dujiang db sessions unit-1")]
     Sessions(UnitArgs),
+    #[command(flatten)]
+    Health(health::Command),
     /// Cancel a session's statement
     #[command(after_help = "Example:\n  dujiang db cancel unit-1 48213 --terminate")]
     Cancel {
@@ -111,20 +115,38 @@ enum Command {
     /// Restart the replicas that have pending settings or an updated package, standbys first
     #[command(after_help = "Example:\n  dujiang db restart --all")]
     Restart(Selection),
-    /// Reindex the indexes that depend on a collation whose library has changed
-    ///
-    /// A table cannot be used while one of its indexes is being reindexed.
+    /// Vacuum and analyze tables, while the application reads and writes
     #[command(
-        after_help = "Examples:\n  dujiang db reindex unit-1\n  dujiang db reindex unit-1 --to b"
+        after_help = "Examples:\n  dujiang db vacuum unit-1 --table accounts\n  dujiang db vacuum --all --freeze"
+    )]
+    Vacuum {
+        /// Only this table [default: all tables, including the system catalogs]
+        #[arg(long, value_name = "NAME")]
+        table: Option<String>,
+        /// Freeze all rows, which prevents transaction ID wraparound
+        #[arg(long)]
+        freeze: bool,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Rebuild indexes to remove their bloat, or after a collation's library has changed
+    ///
+    /// Without --concurrently, only the indexes of a changed collation are rebuilt, and their tables cannot be used meanwhile.
+    #[command(
+        after_help = "Examples:\n  dujiang db reindex --all --concurrently\n  dujiang db reindex unit-1\n  dujiang db reindex unit-1 --to b"
     )]
     Reindex {
-        /// The unit
-        unit: UnitId,
+        /// Rebuild the application's indexes while the application reads and writes
+        #[arg(long)]
+        concurrently: bool,
+        /// Only the indexes of this table
+        #[arg(long, value_name = "NAME", requires = "concurrently")]
+        table: Option<String>,
         /// Close the unit and move it to this data center first, whose host has another library
-        #[arg(long, value_name = "DC")]
+        #[arg(long, value_name = "DC", conflicts_with_all = ["concurrently", "table", "selector", "all"])]
         to: Option<DcId>,
         #[command(flatten)]
-        options: StartOptions,
+        selection: Selection,
     },
     Import(import::Args),
     Export(dump::ExportArgs),
@@ -149,12 +171,14 @@ enum Command {
 }
 
 /// Runs a `dujiang db` subcommand, such as listing, backing up, restoring or upgrading the units' databases.
+#[expect(clippy::too_many_lines, reason = "one match arm per command")]
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let update = |selection: &Selection, change| selection.start(FleetJob::Update(change), context);
     match &args.command {
         Command::List { output } => list::databases(*output, context),
         Command::Psql(args) => psql::run(args, context),
         Command::Sessions(args) => list::sessions(args, context),
+        Command::Health(command) => health::run(command, context),
         Command::Cancel {
             unit,
             pid,
@@ -205,13 +229,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             },
         ),
         Command::Restart(selection) => update(selection, DatabaseChange::default()),
-        Command::Reindex { unit, to, options } => {
-            let params = ReindexDatabase {
-                database: unit.clone(),
-                to: to.clone(),
-            };
-            operations::start(&OperationSpec::new(&params), options, context)
+        Command::Vacuum {
+            table,
+            freeze,
+            selection,
+        } => {
+            let table = table.clone();
+            selection.start(
+                FleetJob::Vacuum {
+                    table,
+                    freeze: *freeze,
+                },
+                context,
+            )
         }
+        Command::Reindex {
+            concurrently,
+            table,
+            to,
+            selection,
+        } => match selection.unit.clone() {
+            _ if *concurrently => selection.start(
+                FleetJob::RebuildIndexes {
+                    table: table.clone(),
+                },
+                context,
+            ),
+            None => selection.start(FleetJob::Reindex, context),
+            Some(database) => {
+                let params = ReindexDatabase {
+                    database,
+                    to: to.clone(),
+                };
+                operations::start(&OperationSpec::new(&params), &selection.options, context)
+            }
+        },
         Command::Import(args) => import::run(args, context),
         Command::Export(args) => dump::export(args, context),
         Command::Upgrade(args) => upgrade::run(args, context),

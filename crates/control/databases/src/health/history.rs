@@ -1,0 +1,202 @@
+//! The health reports that come from the metrics: waits and growth.
+
+use std::collections::BTreeMap;
+
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::proxy::{self, RangeSeries};
+use dujiang_database::health::{HealthValue, HealthValues, mean, slope};
+use dujiang_types::UnitId;
+
+/// The number of intervals in a trend.
+const POINTS: u32 = 30;
+const DAY_S: f64 = 86_400.0;
+/// The most units that a query names. A query for more units reads the series of all units.
+const NAMED_UNITS_MAX: usize = 50;
+
+/// The rows of each unit, or the reason why the unit has none.
+type Results = BTreeMap<UnitId, ApiResult<Vec<HealthValues>>>;
+
+/// One row for each wait event of each unit. The rows count the sessions of all replicas, so a move leaves no gap.
+pub(super) async fn waits(
+    cluster: &Cluster,
+    units: &[&UnitId],
+    range_s: u32,
+) -> ApiResult<Results> {
+    let step_s = range_s / POINTS;
+    let labels = matchers(units);
+
+    // An event has a sample only while a session waits for that event, but `CPU` has a sample in every scrape.
+    let promql = format!(
+        "sum by (unit, wait_event) (sum_over_time(pg_stat_activity_active_sessions{{{labels}}}[{step_s}s]) / ignoring (wait_event) group_left \
+         count_over_time(pg_stat_activity_active_sessions{{{labels},wait_event=\"CPU\"}}[{step_s}s]))"
+    );
+    let all = proxy::query_range(cluster, &promql, step_s, POINTS).await?;
+
+    Ok(per_unit(units, |unit| {
+        wait_rows(&of_unit(&all, unit).collect::<Vec<_>>())
+    }))
+}
+
+fn wait_rows(events: &[&RangeSeries]) -> Option<Vec<HealthValues>> {
+    let measured = &events
+        .iter()
+        .find(|series| series.label("wait_event") == "CPU")?
+        .values;
+
+    let rows = events.iter().filter_map(|series| {
+        let intervals = series.values.iter().zip(measured);
+        let trend: Vec<Option<f64>> = intervals
+            .map(|(value, cpu)| cpu.map(|_| value.unwrap_or_default()))
+            .collect();
+        let values = || trend.iter().flatten().copied();
+        let peak = values().reduce(f64::max).filter(|peak| *peak > 0.0)?;
+
+        let mut row = row(
+            &trend,
+            &[("mean_sessions", mean(values())), ("peak", Some(peak))],
+        );
+        row.insert(
+            "wait_event".to_owned(),
+            HealthValue::Text(series.label("wait_event").to_owned()),
+        );
+        Some(row)
+    });
+    Some(rows.collect())
+}
+
+/// One row for each unit.
+pub(super) async fn growth(
+    cluster: &Cluster,
+    units: &[&UnitId],
+    range_s: u32,
+) -> ApiResult<Results> {
+    let step_s = range_s / POINTS;
+    let labels = matchers(units);
+    let read = async |metric: &str, points: u32| {
+        proxy::query_range(
+            cluster,
+            &format!("max by (unit) ({metric}{{{labels}}})"),
+            step_s,
+            points,
+        )
+        .await
+    };
+
+    let sizes = read("pg_database_size_bytes", POINTS).await?;
+    let limits = read("dujiang_agent_database_limit_bytes", 1).await?;
+    let used = read("dujiang_agent_database_used_bytes", 1).await?;
+
+    Ok(per_unit(units, |unit| {
+        let current = |all: &[RangeSeries]| *of_unit(all, unit).next()?.values.last()?;
+        let trend = &of_unit(&sizes, unit).next()?.values;
+        Some(vec![growth_row(
+            trend,
+            step_s,
+            current(&limits),
+            current(&used),
+        )])
+    }))
+}
+
+/// `used` is what counts toward the `limit`, which is more than the database's own size. All sizes are in bytes.
+fn growth_row(
+    trend: &[Option<f64>],
+    step_s: u32,
+    limit: Option<f64>,
+    used: Option<f64>,
+) -> HealthValues {
+    let size = trend.last().copied().flatten();
+    let per_day = slope(trend).map(|per_step| per_step * DAY_S / f64::from(step_s));
+    let forecast = size
+        .zip(per_day)
+        .map(|(size, per_day)| (size + 30.0 * per_day).max(0.0));
+
+    let full_in = match (limit.zip(used), per_day) {
+        (Some((limit, used)), _) if used >= limit => Some(0.0),
+        (Some((limit, used)), Some(per_day)) if per_day >= 1.0 => {
+            Some((limit - used) / per_day * DAY_S)
+        }
+        _ => None,
+    };
+
+    row(
+        trend,
+        &[
+            ("size", size),
+            ("per_day", per_day),
+            ("in_30_days", forecast),
+            ("limit", limit),
+            ("full_in", full_in),
+        ],
+    )
+}
+
+/// The label matchers for the units' series. An application can export any series under its own job, so only the agents'
+/// series count. An id has no character that is special in a regular expression.
+fn matchers(units: &[&UnitId]) -> String {
+    let ids: Vec<&str> = units.iter().map(|unit| unit.as_str()).collect();
+    let pattern = if ids.len() > NAMED_UNITS_MAX {
+        ".+".to_owned()
+    } else {
+        ids.join("|")
+    };
+    format!("job=\"agent\",unit=~\"{pattern}\"")
+}
+
+fn of_unit<'a>(all: &'a [RangeSeries], unit: &'a UnitId) -> impl Iterator<Item = &'a RangeSeries> {
+    all.iter()
+        .filter(|series| series.label("unit") == unit.as_str())
+}
+
+fn per_unit(units: &[&UnitId], rows_of: impl Fn(&UnitId) -> Option<Vec<HealthValues>>) -> Results {
+    let no_metrics = || rejected("the database has no metrics for this period");
+    units
+        .iter()
+        .map(|unit| ((*unit).clone(), rows_of(unit).ok_or_else(no_metrics)))
+        .collect()
+}
+
+fn row(trend: &[Option<f64>], numbers: &[(&str, Option<f64>)]) -> HealthValues {
+    numbers
+        .iter()
+        .filter_map(|(name, number)| Some(((*name).to_owned(), HealthValue::Number((*number)?))))
+        .chain([("trend".to_owned(), HealthValue::Trend(trend.to_vec()))])
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn interval_without_a_wait_differs_from_an_interval_without_metrics() {
+        let series = |event: &str, values: [Option<f64>; 3]| RangeSeries {
+            labels: [("wait_event".to_owned(), event.to_owned())].into(),
+            values: values.into(),
+        };
+        let cpu = series("CPU", [None, Some(0.0), Some(0.0)]);
+        let lock = series("Lock:tuple", [None, None, Some(4.0)]);
+
+        assert_eq!(
+            json!(wait_rows(&[&cpu, &lock])),
+            json!([{"wait_event": "Lock:tuple", "mean_sessions": 2.0, "peak": 4.0, "trend": [null, 0.0, 4.0]}])
+        );
+        assert_eq!(wait_rows(&[]), None);
+    }
+
+    #[test]
+    fn forecasts_when_the_limit_is_reached() {
+        let growing = [100.0, 110.0, 120.0, 130.0, 140.0].map(Some);
+        let row = json!(growth_row(&growing, 43_200, Some(200.0), Some(160.0)));
+        assert_eq!(
+            [&row["per_day"], &row["in_30_days"], &row["full_in"]],
+            [&json!(20.0), &json!(740.0), &json!(172_800.0)]
+        );
+
+        let constant = [Some(100.0); 5];
+        assert!(!growth_row(&constant, 60, Some(200.0), Some(160.0)).contains_key("full_in"));
+    }
+}

@@ -1,0 +1,6 @@
+//! What a database administrator asks of a primary: health reports, plans, `VACUUM` and `REINDEX` (ADR 0158).
+
+mod explain;
+pub(crate) mod fragments;
+mod reports;
+mod vacuum;
