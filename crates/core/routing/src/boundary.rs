@@ -116,34 +116,46 @@ impl LenientPath {
         self.has_parent_segment
             || self.may_call(prefix)
             || named_segments(prefix.as_bytes()).all(|expected| {
-                names
-                    .next()
-                    .is_some_and(|name| name.eq_ignore_ascii_case(expected))
+                names.next().is_some_and(|name| {
+                    name.eq_ignore_ascii_case(expected) || is_generic_call(name)
+                })
             })
     }
 
     /// Whether Dubbo could resolve the path to the interface or method that `prefix` names, such as `/shop.Pricing/quote`.
     ///
     /// Dubbo also accepts a context path or a group before the interface, a version after the interface, and a signature
-    /// or a format after the method: `/retail/shop.Pricing:1.0/quote~S.json`. A generic call can run any method.
+    /// or a format after the method: `/retail/shop.Pricing:1.0/quote~S.json`.
     fn may_call(&self, prefix: &str) -> bool {
-        // The dot of a Java package distinguishes an interface from other segments.
-        let mut expected =
-            named_segments(prefix.as_bytes()).skip_while(|name| !name.contains(&b'.'));
-        let (Some(interface), method, None) = (expected.next(), expected.next(), expected.next())
-        else {
-            return false;
+        let expected: Vec<&[u8]> = named_segments(prefix.as_bytes())
+            .map(|name| before(name, b":"))
+            .collect();
+        let (interface, method) = match expected[..] {
+            [.., interface] if is_interface(interface) => (interface, None),
+            [.., interface, method] if is_interface(interface) => (interface, Some(method)),
+            _ => return false,
         };
 
         self.names.windows(2).any(|pair| {
             let called = before(&pair[1], b".~");
             before(&pair[0], b":").eq_ignore_ascii_case(interface)
                 && method.is_none_or(|method| {
-                    called.eq_ignore_ascii_case(method)
-                        || called.to_ascii_lowercase().starts_with(b"$invoke")
+                    called.eq_ignore_ascii_case(method) || is_generic_call(called)
                 })
         })
     }
+}
+
+/// Whether a segment has the form of a qualified Java type, such as `shop.Pricing`, unlike `v1.0` or `index.html`.
+fn is_interface(segment: &[u8]) -> bool {
+    segment
+        .windows(2)
+        .any(|pair| pair[0] == b'.' && pair[1].is_ascii_uppercase())
+}
+
+/// Whether a segment is Dubbo's `$invoke` or `$invokeAsync`, whose first argument can name any method.
+fn is_generic_call(segment: &[u8]) -> bool {
+    segment.starts_with(b"$invoke")
 }
 
 fn named_segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -92,6 +92,9 @@ fn matches_every_spelling_of_a_dubbo_method() {
         ("/shop.Pricing/quote", "/shop.Pricing/quote~S", true),
         ("/shop.Pricing", "/retail/shop.Pricing:1.0/quote", true),
         ("/retail/shop.Pricing", "/shop.Pricing/quote", true),
+        ("/v2.0/shop.Pricing:1.0", "/shop.Pricing/quote", true),
+        ("/Pricing/quote", "/Pricing/$invoke", true),
+        ("/api/v1.0", "/admin/v1.0/users", false),
         ("/shop.Pricing/quote", "/shop.Pricing/quoteAll", false),
         ("/shop.Pricing", "/shop.PricingAdmin/$invoke", false),
     ] {

@@ -274,12 +274,12 @@ impl Frame {
             && !paths.is_empty()
             && entries.iter().all(|(key, value)| match *key {
                 "" => false,
-                // A context path can precede the interface.
+                // A context path can precede an interface's qualified name.
                 "path" => {
                     paths.contains(value)
-                        || value
-                            .rsplit_once('/')
-                            .is_some_and(|(_, name)| name == invocation.interface)
+                        || value.rsplit_once('/').is_some_and(|(_, name)| {
+                            name == invocation.interface && name.contains('.')
+                        })
                 }
                 _ => true,
             })
@@ -365,7 +365,7 @@ mod tests {
     fn hessian_cannot_hide_another_service() {
         let cases: [(&str, &[u8], bool); 10] = [
             ("", b"HZ", true),
-            ("", b"H\x04path\x05ctx/AZ", true),
+            ("", b"H\x04path\x05ctx/AZ", false),
             ("[[ILa/B;", b"NNH\x01n\x91\x04path\x01AZ", true),
             ("", b"H\x04path\x01BZ", false),
             ("", b"H\x04path\x01B\x04path\x01AZ", false),
@@ -382,6 +382,12 @@ mod tests {
             let request = hessian_call(parameter_types, rest);
             assert_eq!(request.calls_only(&["A"]), expected, "{request:?}");
         }
+    }
+
+    #[test]
+    fn context_path_needs_no_registration() {
+        let body = b"\x052.0.2\x03a.B\0\x03pay\0H\x04path\x07ctx/a.BZ";
+        assert!(frame(FLAG_REQUEST | HESSIAN2, body).calls_only(&["a.B"]));
     }
 
     #[test]
