@@ -1,6 +1,6 @@
 /** Health, address and rebuild progress of database replicas. */
 import type { RebuildRequest, Status, UnitView } from '../api/generated';
-import { type Tone, replicationMode } from './unit';
+import { type Tone, replicationMode, unitState, unitTone } from './unit';
 
 /** A unit's replica in one data center. */
 export interface Database {
@@ -26,6 +26,8 @@ export function listDatabases(status: Status): Database[] {
 export function databaseTone({ view, dc }: Database): Tone {
   const health = view.replicas[dc]?.report?.health;
   if (health?.damage || (health?.replay && health.replay.mode !== 'running')) return 'critical';
+  // A primary can run and still refuse writes, for example at its size limit.
+  if (dc === view.unit.status.home && unitTone(unitState(view)) === 'critical') return 'critical';
   const healthy = view.replicas[dc]?.reporting && (dc === view.unit.status.home || replicationMode(view, dc) !== 'none');
   return healthy ? 'ok' : 'critical';
 }

@@ -6,6 +6,7 @@
   import { ARCHIVED_KINDS, listPeriod, listResources } from '../api/resources';
   import { scopes } from '../api/scopes.svelte';
   import { session } from '../api/session.svelte';
+  import DatabaseHealth from '../components/databases/DatabaseHealth.svelte';
   import ArchiveSummary from '../components/resources/ArchiveSummary.svelte';
   import CreateButton from '../components/resources/CreateButton.svelte';
   import { pageTitle } from '../components/shell/menu';
@@ -94,6 +95,7 @@
 {:else if !query.problem}
   <Loading />
 {/if}
+{#if plural === 'units' && session.isTenantUser}<DatabaseHealth />{/if}
 {#if plural === 'backuprepositories' && session.can('controllers.read')}<ArchiveSummary />{/if}
 
 <style>

@@ -3,6 +3,7 @@
   import type { HealthReport } from '../../api/generated';
   import { get } from '../../api/http';
   import { Query } from '../../api/request.svelte';
+  import { scopes } from '../../api/scopes.svelte';
   import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import { withNames } from '../../model/scope';
@@ -31,7 +32,7 @@
 
   $effect(() => {
     if (!selected) return;
-    const query = new URLSearchParams({ topic: selected.topic, range_s: `${selected.seconds}`, ...(unit ? { unit, limit: '50' } : {}) });
+    const query = new URLSearchParams({ topic: selected.topic, range_s: `${selected.seconds}`, ...(unit ? { unit, limit: '50' } : { scope: scopes.selected }) });
     report.load(() => get(`/v1/database-health?${query}`, TIMEOUT_MS));
     return () => report.reset();
   });

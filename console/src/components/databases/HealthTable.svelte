@@ -15,6 +15,7 @@
   let { label, report }: { label: string; report: HealthReport } = $props();
 
   const TIMEOUT_MS = 25_000;
+  const HAS_PLAN = /^\(*(select|insert|update|delete|merge|with|values|table|prepare)\b/i;
   const plan = new Query<StatementPlan>();
   const explain = (unit: string, id: string) => plan.load(() => get(`${apiPath('units', unit, 'plan')}?query_id=${encodeURIComponent(id)}`, TIMEOUT_MS));
 
@@ -42,7 +43,8 @@
         {#if Array.isArray(value)}{@render chart(value)}
         {:else if typeof value === 'number' && isNumeric(format)}{value < 0 ? '−' : ''}{formatMetric(Math.abs(value), format)}
         {:else if typeof value !== 'string'}–
-        {:else if name === 'query_id' && session.can('logs.read')}<button title={value} onclick={() => explain(unit, value)}>{text.plan}…</button>
+        {:else if name === 'query_id'}
+          {#if session.can('logs.read') && HAS_PLAN.test(`${values.statement}`)}<button title={value} onclick={() => explain(unit, value)}>{text.plan}…</button>{:else}–{/if}
         {:else if name === 'state'}{translate(text.states, value)}
         {:else}<code translate="no">{value}</code>{/if}
       </td>
@@ -63,6 +65,7 @@
     display: block;
     width: 240px;
     height: 28px;
+    background: var(--sunken);
     fill: var(--accent);
   }
 

@@ -75,7 +75,7 @@ export const messages = {
       indexes: 'Only the current primary’s scans are known. Before you drop an index, observe it through a month-end.',
     },
     columns: {
-      query_id: 'Query ID',
+      query_id: 'Plan',
       total_time: 'Total time',
       calls: 'Calls',
       mean_time: 'Mean time',
@@ -107,7 +107,7 @@ export const messages = {
       invalid: 'Invalid',
       active: 'Active',
       idle: 'Idle',
-      'idle in transaction': 'Idle in transaction',
+      idle_in_transaction: 'Idle in transaction',
     },
   },
   slo: {

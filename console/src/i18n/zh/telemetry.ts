@@ -75,7 +75,7 @@ export const messages = {
       indexes: '仅统计当前主库上的扫描。删除索引之前，请至少观察到一次月末处理结束。',
     },
     columns: {
-      query_id: '查询 ID',
+      query_id: '执行计划',
       total_time: '总耗时',
       calls: '调用次数',
       mean_time: '平均耗时',
@@ -107,7 +107,7 @@ export const messages = {
       invalid: '无效',
       active: '活动',
       idle: '空闲',
-      'idle in transaction': '事务中空闲',
+      idle_in_transaction: '事务中空闲',
     },
   },
   slo: {

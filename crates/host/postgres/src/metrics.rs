@@ -120,7 +120,7 @@ const QUERIES: &[Query] = &[
         sql: "SELECT (SELECT count(*) FROM pg_stat_activity WHERE usename = rolname AND backend_type = 'client backend'), rolconnlimit, \
             (SELECT coalesce(extract(epoch FROM clock_timestamp() - min(waitstart)), 0) \
                 FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND usename = rolname AND locktype <> 'advisory') \
-            FROM pg_roles WHERE rolname = current_database() AND NOT pg_is_in_recovery()",
+            FROM pg_roles WHERE rolname = current_database()",
         max_age: Duration::ZERO,
         labels: &[],
         metrics: &[

@@ -404,6 +404,7 @@ groups:
           runbook_url: docs/runbooks/DatabaseAlmostFull.md
 
   # An application can export `pg_` metrics with any label `unit`, so only the agents' series count.
+  # An overloaded database misses scrapes, so the rules about overload keep the last sample for two minutes.
   - name: postgresql
     interval: 30s
     rules:
@@ -417,7 +418,7 @@ groups:
           summary: "The database of unit {{ $labels.unit }} has used half of its transaction IDs, and needs a vacuum"
           runbook_url: docs/runbooks/TransactionIdWraparound.md
       - alert: ConnectionsAlmostExhausted
-        expr: max by (unit) (pg_roles_connections{job="agent"} / pg_roles_connection_limit{job="agent"} > 0.9)
+        expr: max by (unit) (last_over_time(pg_roles_connections{job="agent"}[2m]) / last_over_time(pg_roles_connection_limit{job="agent"}[2m]) > 0.9)
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -433,7 +434,7 @@ groups:
           summary: "A transaction on the primary of unit {{ $labels.unit }} has been open for more than an hour"
           runbook_url: docs/runbooks/LongTransaction.md
       - alert: LockWaitLong
-        expr: max by (unit) (pg_locks_max_wait_seconds{job="agent"} > 5)
+        expr: max by (unit) (last_over_time(pg_locks_max_wait_seconds{job="agent"}[2m]) > 5)
         for: 1m
         labels: { severity: warning }
         annotations:

@@ -99,14 +99,15 @@ pub(super) async fn growth(
     }))
 }
 
-/// `used` is what counts toward the `limit`, which is more than the database's own size. All sizes are in bytes.
+/// `used` is what counts toward the `limit`, and is the size to show. The `trend` leaves out temporary files, and so gives a
+/// steadier rate. All sizes are in bytes.
 fn growth_row(
     trend: &[Option<f64>],
     step_s: u32,
     limit: Option<f64>,
     used: Option<f64>,
 ) -> HealthValues {
-    let size = trend.last().copied().flatten();
+    let size = used.or(trend.last().copied().flatten());
     let per_day = slope(trend).map(|per_step| per_step * DAY_S / f64::from(step_s));
     let forecast = size
         .zip(per_day)
@@ -193,7 +194,7 @@ mod tests {
         let row = json!(growth_row(&growing, 43_200, Some(200.0), Some(160.0)));
         assert_eq!(
             [&row["per_day"], &row["in_30_days"], &row["full_in"]],
-            [&json!(20.0), &json!(740.0), &json!(172_800.0)]
+            [&json!(20.0), &json!(760.0), &json!(172_800.0)]
         );
 
         let constant = [Some(100.0); 5];

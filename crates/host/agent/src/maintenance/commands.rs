@@ -13,7 +13,7 @@ use dujiang_postgres::{Import, LogicalReplication, PostgresError, exchange};
 use dujiang_service::lock;
 use dujiang_types::hooks::HooksSpec;
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::state::Maintenance;
 
@@ -140,10 +140,16 @@ impl Maintenance {
             Command::Examine(probe) => json!(Box::pin(self.replica.examine(probe)).await?),
             Command::Explain { query_id } => json!(Box::pin(self.replica.explain(query_id)).await?),
             Command::Vacuum { table, freeze } => {
-                json!(Box::pin(self.replica.vacuum(table.as_deref(), freeze)).await?)
+                json!(
+                    with_retries(|| Box::pin(self.replica.vacuum(table.as_deref(), freeze)))
+                        .await?
+                )
             }
             Command::RebuildIndexes { table } => {
-                json!(Box::pin(self.replica.rebuild_indexes(table.as_deref())).await?)
+                json!(
+                    with_retries(|| Box::pin(self.replica.rebuild_indexes(table.as_deref())))
+                        .await?
+                )
             }
             Command::CancelSession { pid, terminate } => {
                 json!(self.replica.cancel_session(pid, terminate).await?)
@@ -330,4 +336,22 @@ impl Maintenance {
         self.refresh_copies().await;
         Ok(())
     }
+}
+
+/// Repeats a long command whose connection has failed. The pauses outlast the detection of a lost primary, after which the
+/// control plane gives the command to the new primary.
+async fn with_retries<F>(run: impl Fn() -> F) -> Result<String, PostgresError>
+where
+    F: Future<Output = Result<String, PostgresError>>,
+{
+    const RETRIES: u32 = 4;
+    const PAUSE: Duration = Duration::from_secs(8);
+
+    for _ in 0..RETRIES {
+        match run().await {
+            Err(PostgresError::Sql { .. } | PostgresError::Timeout(_)) => sleep(PAUSE).await,
+            result => return result,
+        }
+    }
+    run().await
 }

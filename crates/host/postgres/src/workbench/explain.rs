@@ -10,6 +10,11 @@ use crate::sql::{STATEMENT_TIMEOUT, Session};
 
 const OPERATION: &str = "plan the statement";
 const PLAN_LINES_MAX: usize = 1_000;
+/// An SQL expression that repairs two forms in which only a constant can stand: `interval $1` becomes `$1::interval`, and
+/// `extract($1 FROM day)` becomes a plain function call.
+const PARSABLE_QUERY: &str = r"regexp_replace(
+    regexp_replace(query, '\m(date|time|timestamp|timestamptz|interval)\s+(\$\d+)', '\2::\1', 'gi'),
+    '\mextract\s*\(\s*(\$\d+)\s+from\M', 'pg_catalog.extract(\1,', 'gi')";
 
 impl Replica {
     /// Returns the generic plan of the statement with this query ID.
@@ -18,7 +23,7 @@ impl Replica {
     /// If the ID is unknown, or PostgreSQL cannot plan the statement without its values.
     pub async fn explain(&self, query_id: i64) -> Result<StatementPlan, PostgresError> {
         let find = format!(
-            "SELECT query FROM {RECORDED_STATEMENTS} AND queryid = {query_id} AND userid <> 'dujiang'::regrole LIMIT 1"
+            "SELECT {PARSABLE_QUERY} FROM {RECORDED_STATEMENTS} AND queryid = {query_id} AND userid <> 'dujiang'::regrole LIMIT 1"
         );
         let mut found: Vec<String> = self.new_session().await?.column(OPERATION, &find).await?;
         let statement = found.pop().ok_or_else(|| {
@@ -39,7 +44,7 @@ impl Replica {
         // PostgreSQL's message can quote the statement's values, or whatever a function has read.
         let mut plan = generic_plan(&session, &statement).await.map_err(|error| match error.sqlstate() {
             Some(code) => PostgresError::State(format!(
-                "PostgreSQL cannot plan this statement by itself (SQLSTATE {}); to log the plans of slow statements, set auto_explain.log_min_duration with `dujiang db configure`",
+                "PostgreSQL cannot plan this statement by itself (SQLSTATE {}); DDL has no plan; to log the plans of slow queries, set auto_explain.log_min_duration with `dujiang db configure`",
                 code.code()
             )),
             None => error,

@@ -18,8 +18,10 @@ macro_rules! redacted_query {
 /// application's role, so their statements are recognized by the text.
 macro_rules! is_platform_statement {
     () => {
-        r"(userid IN ('dujiang'::regrole, 'dujiang_replication'::regrole)
-            OR query ~ '^(BEGIN|COMMIT|ROLLBACK|SET|RESET|DISCARD|DEALLOCATE)\M'
+        r"(userid IN ('dujiang'::regrole, 'dujiang_replication'::regrole, 'dujiang_maintenance'::regrole)
+            OR query ~ '^(BEGIN|COMMIT|ROLLBACK|SET|RESET|DISCARD|DEALLOCATE|EXPLAIN EXECUTE explained)\M'
+            OR query ~ '\moutbox\.(checkpoint|settle|jobs|messages_position_seq)\M'
+            OR query ~ '^SELECT (pg_logical_emit_message\(|\$1::pg_catalog\.regproc::)'
             OR query ~ '\mdujiang\.(?!next_counter|counter_time)')"
     };
 }

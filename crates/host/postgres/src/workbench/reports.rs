@@ -21,7 +21,7 @@ use crate::sql::{Session, field, literal};
 /// The sessions in lock queues. A session that only blocks comes first, and the others follow in the order of their arrival.
 const BLOCKING: &str = concat!(
     "WITH waiting AS MATERIALIZED (
-        SELECT pid, pg_blocking_pids(pid) AS blockers, waitstart, mode || ' ' || coalesce(relation::regclass::text, locktype) AS lock
+        SELECT pid, pg_blocking_pids(pid) AS blockers, waitstart, concat_ws(' ', mode, locktype, relation::regclass) AS lock
         FROM pg_locks WHERE NOT granted
     )
     SELECT pid, array_to_string(blockers[:3], ', ') || CASE WHEN cardinality(blockers) > 3 THEN ', ...' ELSE '' END, state,
@@ -142,7 +142,7 @@ fn bloat_sql() -> String {
     )
 }
 
-/// Lists the invalid indexes, and the unused indexes that enforce no constraint.
+/// Lists the invalid indexes that are not being built, and the application's unused indexes that enforce no constraint.
 ///
 /// Only this server's scans are known, so an index has been observed since the last of three events: the promotion, which
 /// wrote the fence; the index's creation; and a reset of the statistics. PostgreSQL eventually forgets when old
@@ -157,7 +157,10 @@ fn indexes_sql() -> String {
             (SELECT max(pg_xact_commit_timestamp(xmin)) AS promoted_at FROM dujiang.fence) AS fence,
             (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()) AS statistics
          WHERE relkind = 'i' AND {IS_APPLICATION_RELATION}
-            AND (NOT indisvalid OR NOT indisunique AND NOT indisexclusion AND pg_stat_get_numscans(indexrelid) = 0)
+            AND CASE WHEN indisvalid
+                THEN NOT indisunique AND NOT indisexclusion AND pg_stat_get_numscans(indexrelid) = 0
+                    AND indrelid::regclass::text !~ '^(outbox[.]|public[.]dujiang_)'
+                ELSE indrelid NOT IN (SELECT relid FROM pg_stat_progress_create_index) END
          ORDER BY relpages DESC, indexrelid"
     )
 }

@@ -171,7 +171,7 @@ async fn selected_tables_sql(
     };
 
     let named = format!(
-        "SELECT oid FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND {} IN (relname, oid::regclass::text)",
+        "SELECT oid FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND {} IN (relname, quote_ident(relname), oid::regclass::text)",
         literal(table)
     );
     if !session.exists("look up a relation", &named).await? {

@@ -48,6 +48,7 @@ async fn statements_have_plans_but_no_values() {
         "CREATE VIEW b AS SELECT 1 AS \"--\", '\nsecret' AS x",
         "CREATE VIEW c AS SELECT /* /* */ secret */ 1",
         "DO $body$ DECLARE secret int; BEGIN END $body$",
+        "SELECT extract(year FROM now() - interval '1 day') FROM cards WHERE id = 10",
         "SELECT dujiang.track_commits()",
     ] {
         client.batch_execute(sql).await.unwrap();
@@ -83,7 +84,11 @@ async fn statements_have_plans_but_no_values() {
             .parse()
             .unwrap()
     };
-    for start in ["UPDATE cards SET holder = $1 WHERE id = $2", "PREPARE find"] {
+    for start in [
+        "UPDATE cards SET holder = $1 WHERE id = $2",
+        "PREPARE find",
+        "SELECT extract",
+    ] {
         let found = node.replica.explain(id_of(start)).await.unwrap();
         assert!(
             found.plan.concat().contains("Index Cond: (id = $"),

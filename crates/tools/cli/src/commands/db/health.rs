@@ -217,6 +217,7 @@ fn render_number(number: f64, format: HealthFormat) -> String {
     match (format, number) {
         (HealthFormat::Bytes, ..0.0) => format!("-{}", format::bytes(-number as u64)),
         (HealthFormat::Bytes, _) => format::bytes(number as u64),
+        (HealthFormat::Seconds, ..=0.0) => "0 s".to_owned(),
         (HealthFormat::Seconds, ..1.0) => format!("{:.2} ms", number * 1_000.0),
         (HealthFormat::Seconds, ..120.0) => format!("{number:.1} s"),
         (HealthFormat::Seconds, _) => format::period(number as i64),
