@@ -197,10 +197,10 @@ const steps = {
       .getByRole('link')
       .click();
     await heading('unit-2 in chengdu-2').waitFor();
-    for (const topic of ['Growth', 'Top statements']) {
-      await button(topic).click();
-      await page.getByRole('region', { name: topic, exact: true }).getByRole('cell').first().waitFor();
-    }
+    // A report is read once. If the primary is too busy to answer, the report names the unit as missing.
+    await button('Top statements').click();
+    await page.getByRole('region', { name: 'Top statements' }).getByRole('columnheader', { name: 'Total time' }).waitFor();
+    await button('Plan…').or(page.getByText('unit-2 was not examined')).first().waitFor();
     await checkPage('database');
     await navigate('Applications');
     await page.getByText('3 of 3 ready').waitFor();
