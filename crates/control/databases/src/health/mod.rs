@@ -106,7 +106,9 @@ async fn get_database_health(
             units.insert(id, unit);
         }
     }
-    if let Some(only) = query.unit.as_ref().filter(|_| units.is_empty()) {
+    if let Some(only) = &query.unit
+        && units.is_empty()
+    {
         return Err(ApiError::not_found("Unit", only.as_str()));
     }
 

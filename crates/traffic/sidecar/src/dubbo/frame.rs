@@ -293,7 +293,8 @@ impl Frame {
         }
 
         let mut rest = jsonb::values(&self.body).skip(preceding);
-        jsonb::map(rest.next()?, ATTACHMENTS_MAX).filter(|_| rest.next().is_none())
+        let entries = jsonb::map(rest.next()?, ATTACHMENTS_MAX)?;
+        rest.next().is_none().then_some(entries)
     }
 }
 

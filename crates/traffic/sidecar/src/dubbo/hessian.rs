@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips `preceding` values, and returns the entries of the map with which the stream must then end. An entry's value
-    /// that is not a string counts as the empty string.
+    /// that is not a string counts as the empty string. A map with more than `entries_max` entries counts as malformed.
     pub(super) fn final_map(
         mut self,
         preceding: usize,
@@ -58,8 +58,8 @@ impl<'a> Reader<'a> {
         }
 
         let mut entries = Vec::new();
-        while *self.rest.first()? != END {
-            let key = self.string().filter(|_| entries.len() < entries_max)?;
+        while *self.rest.first()? != END && entries.len() < entries_max {
+            let key = self.string()?;
             entries.push((key, Self::new(self.rest).string().unwrap_or_default()));
             self.skip(0)?;
         }

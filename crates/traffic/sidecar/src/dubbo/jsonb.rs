@@ -54,12 +54,12 @@ pub(super) fn map(value: &[u8], entries_max: usize) -> Option<Vec<(&str, &str)>>
     let mut rest = value.strip_prefix(&[OBJECT])?;
     let mut entries = Vec::new();
     while rest != [OBJECT_END] {
-        let entry = string(&mut rest)
-            .zip(string(&mut rest))
-            .filter(|_| entries.len() < entries_max);
-        entries.push(entry.unwrap_or_default());
-        if entry.is_none() {
-            break;
+        match string(&mut rest).zip(string(&mut rest)) {
+            Some(entry) if entries.len() < entries_max => entries.push(entry),
+            _ => {
+                entries.push(("", ""));
+                break;
+            }
         }
     }
     Some(entries)
