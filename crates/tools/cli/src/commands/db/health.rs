@@ -173,7 +173,7 @@ fn print_table(report: &HealthReport) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A script must not mistake an unreachable database for a healthy database.
+/// Fails if any unit could not be examined, so that the exit status shows that the report is incomplete.
 fn check_complete(report: &HealthReport) -> Result<(), Failure> {
     let causes: Vec<String> = report
         .missing
