@@ -63,9 +63,6 @@ macro_rules! index_bloat {
 
 pub(crate) use {index_bloat, is_platform_statement, redacted_query};
 
-/// An SQL condition on a row of `pg_class`: the relation belongs to the application, and is not temporary.
-pub(super) const IS_APPLICATION_RELATION: &str =
-    "relnamespace::regnamespace::text !~ '^(pg_|information_schema$|dujiang$|dujiang_altered_)'";
 /// The rows of `pg_stat_statements` for the application's database.
 pub(super) const RECORDED_STATEMENTS: &str = "dujiang.pg_stat_statements
     WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())";

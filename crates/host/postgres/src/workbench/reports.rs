@@ -10,12 +10,10 @@ use dujiang_database::health::{
 use tokio::time::sleep;
 use tokio_postgres::SimpleQueryRow;
 
-use super::fragments::{
-    IS_APPLICATION_RELATION, RECORDED_STATEMENTS, index_bloat, is_platform_statement,
-    redacted_query,
-};
+use super::fragments::{RECORDED_STATEMENTS, index_bloat, is_platform_statement, redacted_query};
 use crate::error::PostgresError;
 use crate::replica::Replica;
+use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::{Session, field, literal};
 
 /// The sessions in lock queues. A session that only blocks comes first, and the others follow in the order of their arrival.
@@ -133,7 +131,7 @@ fn bloat_sql() -> String {
                     FROM pg_statistic WHERE starelid = oid AND NOT stainherit) AS entry,
                 LATERAL (SELECT max(substring(option_value FROM '^[0-9]{{2,3}}$')::int) AS fillfactor
                     FROM pg_options_to_table(reloptions) WHERE option_name = 'fillfactor') AS options
-            WHERE relkind IN ('r', 'm') AND reltuples >= 0 AND (bytes IS NOT NULL OR reltuples = 0) AND {IS_APPLICATION_RELATION}
+            WHERE relkind IN ('r', 'm') AND reltuples >= 0 AND (bytes IS NOT NULL OR reltuples = 0) AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA})
             UNION ALL
             SELECT indrelid::regclass, indexrelid::regclass, size, bloat, NULL
             FROM ({}) AS estimate (table_name, index_name, size, bloat, indexrelid) JOIN pg_index USING (indexrelid)
@@ -156,7 +154,7 @@ fn indexes_sql() -> String {
          FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid, pg_xact_commit_timestamp(pg_index.xmin) AS created_at,
             (SELECT max(pg_xact_commit_timestamp(xmin)) AS promoted_at FROM dujiang.fence) AS fence,
             (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()) AS statistics
-         WHERE relkind = 'i' AND {IS_APPLICATION_RELATION}
+         WHERE relkind = 'i' AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA})
             AND CASE WHEN indisvalid
                 THEN NOT indisunique AND NOT indisexclusion AND pg_stat_get_numscans(indexrelid) = 0
                     AND indrelid::regclass::text !~ '^(outbox[.]|public[.]dujiang_)'

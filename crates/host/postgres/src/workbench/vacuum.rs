@@ -9,9 +9,9 @@ use dujiang_service::disk_space::DiskSpace;
 use dujiang_types::validation::join;
 use tokio_postgres::error::SqlState;
 
-use super::fragments::IS_APPLICATION_RELATION;
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
+use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::{Session, field, literal};
 
 /// The time limit for one table or index.
@@ -82,7 +82,7 @@ impl Replica {
         let session = self.new_session().await?;
         let indexes = format!(
             "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
-             WHERE relkind = 'i' AND {IS_APPLICATION_RELATION} AND NOT indisexclusion AND indrelid IN ({})",
+             WHERE relkind = 'i' AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}) AND NOT indisexclusion AND indrelid IN ({})",
             selected_tables_sql(&session, table).await?
         );
         self.drop_leftovers(&session, &indexes).await?;
