@@ -142,6 +142,9 @@ async fn creates_a_network(engine: &Engine) {
         engine.get("/network-acls/suite").await["egress"],
         json!([rule])
     );
+    let acls = engine.get("/network-acls").await;
+    let url = json!("/1.0/network-acls/suite");
+    assert!(acls.as_array().unwrap().contains(&url), "{acls}");
 
     let config = json!({"network": "dujiang", "ipv4.address": "10.209.0.1/24", "ipv4.nat": "true", "ipv6.address": "none"});
     let network = json!({"name": "suite", "type": "ovn", "config": config});

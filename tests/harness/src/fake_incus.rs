@@ -234,6 +234,11 @@ impl Objects {
             return Ok(json!(self.list(path)));
         }
 
+        if path == "/network-acls" {
+            let acls = self.0.keys().filter(|key| key.starts_with(path));
+            return Ok(acls.map(|acl| format!("/1.0{acl}")).collect());
+        }
+
         let mut object = self.find(path.trim_end_matches("/wait"))?.clone();
         object["used_by"] = json!(self.users(path));
         Ok(object)

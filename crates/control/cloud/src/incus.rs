@@ -317,7 +317,11 @@ impl Incus {
     /// success.
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
         match self.start(Method::DELETE, path, &Value::Null).await {
-            Err(error) if error.is_not_found() => Ok(()),
+            // The error can be about another object, which was deleted while Incus looked for this object's users.
+            Err(error) if error.is_not_found() => match self.find(path).await? {
+                Some(_) => Err(error),
+                None => Ok(()),
+            },
             id => self.wait(id?).await.map(drop),
         }
     }

@@ -64,7 +64,18 @@ pub(super) async fn apply_acl(
 
 /// Deletes a machine's network ACL from Incus. Call this only after the machine's instance has been deleted.
 pub(super) async fn delete_acl(incus: &Incus, machine: &Object<MachineSpec>) -> incus::Result<()> {
-    incus
-        .delete(&format!("{ACLS}/{}", engine_name(&machine.metadata)))
-        .await
+    let path = format!("{ACLS}/{}", engine_name(&machine.metadata));
+    incus.delete(&path).await?;
+
+    // To read or delete one ACL, Incus loads all the others. If another ACL disappears meanwhile, Incus answers "not found".
+    // Only the list of names therefore proves that this ACL is gone.
+    let remaining = incus.get(ACLS).await?;
+    let mut urls = remaining.as_array().into_iter().flatten();
+    if urls.any(|url| incus::text(url).ends_with(&path)) {
+        return Err(incus::Error::failed(
+            "Incus has not deleted the machine's network ACL yet",
+        ));
+    }
+
+    Ok(())
 }
