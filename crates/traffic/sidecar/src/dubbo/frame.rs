@@ -74,7 +74,10 @@ impl Invocation<'_> {
             rest = match element.strip_prefix('L') {
                 Some(class) => {
                     let (name, after) = class.split_once(';')?;
-                    name.split('/').all(is_java_name).then_some(after)?
+                    let is_in_name =
+                        |letter: char| letter.is_alphanumeric() || "._$".contains(letter);
+                    let is_valid = |part: &str| !part.is_empty() && part.chars().all(is_in_name);
+                    name.split('/').all(is_valid).then_some(after)?
                 }
                 None => element.strip_prefix(['B', 'C', 'D', 'F', 'I', 'J', 'S', 'Z'])?,
             };
@@ -271,6 +274,8 @@ impl Frame {
 
         is_java_name(invocation.interface)
             && is_java_name(invocation.method)
+            // Dubbo splits a descriptor that is not ASCII by other rules, and could count other arguments.
+            && invocation.parameter_types.is_ascii()
             && !paths.is_empty()
             && entries.iter().all(|(key, value)| match *key {
                 "" => false,
@@ -383,6 +388,14 @@ mod tests {
             let request = hessian_call(parameter_types, rest);
             assert_eq!(request.calls_only(&["A"]), expected, "{request:?}");
         }
+    }
+
+    #[test]
+    fn chinese_class_name_keeps_attachments_but_proves_no_target() {
+        let request = hessian_call("Lshop/订单;", b"NH\x07timeout\x015Z");
+
+        assert_eq!(request.attachments()["timeout"], "5");
+        assert!(!request.calls_only(&["A"]));
     }
 
     #[test]
