@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest';
 import type { Application, ApplicationStatus, InstanceReport } from '../src/api/generated';
 import { applicationNames, changedKeys, listInstances, rolloutOf } from '../src/model/application';
-import { databaseAddress, databaseTone, listDatabases } from '../src/model/database';
+import { databaseAddress, databaseProblem, databaseTone, listDatabases } from '../src/model/database';
 import { dataCenterState, routingPropagation } from '../src/model/datacenter';
 import { testResource, testStatus, testUnit } from './fixtures';
 
@@ -57,6 +57,12 @@ test('lists the keys that a configuration version changed', () => {
   const history = [version(2, { a: '1', b: '2', d: '' }), version(1, { a: '1', b: '1', c: '1' })];
   expect([2, 1].map((number) => changedKeys(history, number)?.join(''))).toEqual(['bcd', 'abc']);
   expect(changedKeys(history.slice(0, 1), 2)).toBeNull();
+});
+
+test('shows why a running primary cannot commit', () => {
+  const fault = { part: 'disk', remedy: 'move', message: 'the disk of the primary is full' } as const;
+  const view = testUnit('unit-1', 'chengdu-1', { health: { state: 'unavailable', fault } });
+  expect(['chengdu-1', 'chengdu-2'].map((dc) => databaseProblem({ view, dc }))).toEqual([fault.message, undefined]);
 });
 
 test('sorts unhealthy databases first', () => {

@@ -32,6 +32,14 @@ export function databaseTone({ view, dc }: Database): Tone {
   return healthy ? 'ok' : 'critical';
 }
 
+/** Why a replica is unhealthy, in the server's words. A primary's own note is not used, because a full database still notes "serving". */
+export function databaseProblem({ view, dc }: Database): string | undefined {
+  const replica = view.replicas[dc];
+  if (replica?.report?.error) return replica.report.error;
+  if (!replica?.reporting || databaseTone({ view, dc }) === 'ok') return undefined;
+  return dc === view.unit.status.home ? view.health?.fault?.message : replica.report?.note;
+}
+
 /** The stage that a requested rebuild has reached. */
 export function rebuildProgress(view: UnitView, { dc, epoch, requested_at }: RebuildRequest) {
   const outcome = view.replicas[dc]?.report?.health?.last_request;

@@ -16,7 +16,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { serverText, t } from '../i18n/index.svelte';
-  import { databaseAddress, databaseTone, databasesOf } from '../model/database';
+  import { databaseAddress, databaseProblem, databaseTone, databasesOf } from '../model/database';
   import { formatBytes } from '../model/format';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
@@ -27,6 +27,7 @@
 
   const view = $derived(live.status?.units[unit]);
   const replica = $derived(view?.replicas[dc]);
+  const problem = $derived(view && databaseProblem({ view, dc }));
   const { replay, damage, remedy, quarantine, repair } = $derived<Partial<ReplicaHealth>>((replica?.reporting && replica.report?.health) || {});
   const progress = $derived(
     [repair?.done_bytes, repair?.total_bytes].flatMap((bytes) => (bytes == null ? [] : formatBytes(bytes))).join(' / '),
@@ -38,7 +39,7 @@
     <div>
       <h1>{t().resources.located(withNames(unit), dc)}</h1>
       <StatusLabel tone={databaseTone({ view, dc })}>{t().replicas[replicaState(replica)]}</StatusLabel>
-      {#if replica.report?.error}<p><StatusLabel tone="critical">{serverText(replica.report.error)}</StatusLabel></p>{/if}
+      {#if problem}<p><StatusLabel tone="critical">{serverText(problem)}</StatusLabel></p>{/if}
     </div>
     {#if dc !== view.unit.status.home}
       <div class="toolbar">

@@ -1,7 +1,7 @@
 <!-- Database replicas with their state and replication lag. -->
 <script lang="ts">
   import { formatMetric, serverText, t } from '../../i18n/index.svelte';
-  import { type Database, databaseTone } from '../../model/database';
+  import { type Database, databaseProblem, databaseTone } from '../../model/database';
   import { pathTo } from '../../model/routes';
   import { idOf, labelOf } from '../../model/scope';
   import { replicaState, replicationMode } from '../../model/unit';
@@ -18,14 +18,15 @@
 <Table label={t().nav.databases} {columns} {items} key={({ view, dc }) => `${idOf(view.unit.metadata)}/${dc}`}>
   {#snippet row({ view, dc })}
     {@const unit = idOf(view.unit.metadata)}
-    {@const { position, error, note } = view.replicas[dc]?.report ?? {}}
+    {@const position = view.replicas[dc]?.report?.position}
+    {@const problem = databaseProblem({ view, dc })}
     {@const isPrimary = dc === view.unit.status.home}
     {@const lag = isPrimary ? undefined : view.rpo.lag?.[dc]}
     {@const tone = databaseTone({ view, dc })}
     <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(labelOf(view.unit.metadata), dc)}</a></th>
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
-      {#if error || (tone !== 'ok' && view.replicas[dc]?.reporting)}<p class="small muted">{serverText(error ?? note)}</p>{/if}
+      {#if problem}<p class="small muted">{serverText(problem)}</p>{/if}
     </td>
     <td class="nowrap">{isPrimary ? '–' : t().databases.modes[replicationMode(view, dc)]}</td>
     <td class="number">{formatMetric(lag?.bytes, 'bytes')}</td>
