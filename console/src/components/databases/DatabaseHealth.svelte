@@ -62,6 +62,9 @@
     <p class="muted">{translate(text.notes, selected.topic)} {text.readAt(formatTime(selected.at))}</p>
     <ErrorMessage problem={report.problem} />
     {#if report.value}
+      {#each report.value.warnings ?? [] as warning (warning)}
+        <p><StatusLabel tone="warning">{serverText(warning)}</StatusLabel></p>
+      {/each}
       {#each Object.entries(report.value.missing) as [id, cause] (id)}
         <p><StatusLabel tone="warning">{text.missing(withNames(id))}</StatusLabel> {serverText(cause)}</p>
       {/each}

@@ -338,6 +338,15 @@ pub async fn query(cluster: &Cluster, promql: &str) -> Option<Vec<f64>> {
         .collect()
 }
 
+/// The result of [`query_range`].
+#[derive(Debug)]
+pub struct RangeResult {
+    /// The series that match the query.
+    pub series: Vec<RangeSeries>,
+    /// Why samples may be missing, for example because a data center sends no metrics.
+    pub warnings: Vec<String>,
+}
+
 /// One series in the result of [`query_range`].
 #[derive(Debug)]
 pub struct RangeSeries {
@@ -361,7 +370,7 @@ pub async fn query_range(
     promql: &str,
     step_s: u32,
     points: u32,
-) -> ApiResult<Vec<RangeSeries>> {
+) -> ApiResult<RangeResult> {
     #[derive(serde::Deserialize)]
     struct Series {
         metric: BTreeMap<String, String>,
@@ -396,7 +405,37 @@ pub async fn query_range(
             values: (0..points).rev().map(value).collect(),
         }
     };
-    Ok(all.into_iter().map(align).collect())
+    Ok(RangeResult {
+        series: all.into_iter().map(align).collect(),
+        warnings: serde::Deserialize::deserialize(&response["warnings"]).unwrap_or_default(),
+    })
+}
+
+/// Builds the request for a collector from a path and parameters. None of the caller's headers are passed on.
+pub(crate) fn collector_request(
+    method: Method,
+    path: &str,
+    parameters: &[(impl AsRef<str>, impl AsRef<str>)],
+) -> ApiResult<Request> {
+    let encoded = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(parameters)
+        .finish();
+    let request = match method {
+        Method::POST => Request::post(path)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .body(Body::from(encoded)),
+        other => Request::builder()
+            .method(other)
+            .uri(format!("{path}?{encoded}"))
+            .body(Body::empty()),
+    };
+
+    request.map_err(|_| {
+        ApiError::new(
+            Code::RequestTooLarge,
+            "the query covers too many applications; choose a narrower scope",
+        )
+    })
 }
 
 async fn ask_prometheus(
@@ -406,12 +445,7 @@ async fn ask_prometheus(
 ) -> ApiResult<serde_json::Value> {
     const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
-    let encoded = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(parameters)
-        .finish();
-    let request = Request::get(format!("/api/v1/{endpoint}?{encoded}"))
-        .body(Body::empty())
-        .map_err(ApiError::internal)?;
+    let request = collector_request(Method::GET, &format!("/api/v1/{endpoint}"), parameters)?;
     let body = to_collector(cluster, request).await?.into_body();
 
     let bytes = axum::body::to_bytes(body, RESPONSE_BYTES_MAX)

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::promql::{self, PromqlError};
 use dujiang_access::query_cost;
@@ -111,8 +110,11 @@ impl TelemetryFilter {
             }
             ["api", "v1", "status", "buildinfo"] => (Method::GET, Vec::new()),
             ["api", "v2", "alerts" | "silences"] => {
-                let response =
-                    proxy::to_collector(cluster, build(Method::GET, path, &parameters)?).await?;
+                let response = proxy::to_collector(
+                    cluster,
+                    proxy::collector_request(Method::GET, path, &parameters)?,
+                )
+                .await?;
                 return self.filter_alerts(response).await;
             }
             _ => {
@@ -123,7 +125,11 @@ impl TelemetryFilter {
             }
         };
 
-        proxy::to_collector(cluster, build(method, path, &parameters)?).await
+        proxy::to_collector(
+            cluster,
+            proxy::collector_request(method, path, &parameters)?,
+        )
+        .await
     }
 
     fn restrict_logs(
@@ -233,28 +239,5 @@ fn owner_of(item: &Value) -> Option<String> {
             .iter()
             .rev()
             .find_map(|(name, plural)| Some(format!("{plural}/{}", label(name)?)))
-    })
-}
-
-/// Builds the request for a collector from a path and parameters. None of the caller's headers are passed on.
-fn build(method: Method, path: &str, parameters: &[(String, String)]) -> ApiResult<Request> {
-    let encoded = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(parameters)
-        .finish();
-    let request = match method {
-        Method::POST => Request::post(path)
-            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .body(Body::from(encoded)),
-        other => Request::builder()
-            .method(other)
-            .uri(format!("{path}?{encoded}"))
-            .body(Body::empty()),
-    };
-
-    request.map_err(|_| {
-        ApiError::new(
-            Code::RequestTooLarge,
-            "the query covers too many applications; choose a narrower scope",
-        )
     })
 }

@@ -92,6 +92,9 @@ pub struct HealthReport {
     pub is_truncated: bool,
     /// The selected units that could not be examined, each with the cause.
     pub missing: BTreeMap<UnitId, String>,
+    /// Why the metrics behind the report may be incomplete.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// What a primary examines for a health report.
@@ -211,6 +214,7 @@ impl HealthReport {
             rows,
             is_truncated,
             missing,
+            warnings: Vec::new(),
         }
     }
 }

@@ -300,7 +300,7 @@ fn print_unless_recent(text: &str) {
 }
 
 /// Prints a warning on standard error.
-pub(crate) fn print_warning(text: &str) {
+pub fn print_warning(text: &str) {
     let label = Paint::stderr().yellow("warning:");
     let _ = writeln!(io::stderr(), "{label} {}", names::replace_ids(text));
 }

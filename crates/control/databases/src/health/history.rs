@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiResult, rejected};
-use dujiang_control_core::proxy::{self, RangeSeries};
+use dujiang_control_core::proxy::{self, RangeResult, RangeSeries};
 use dujiang_database::health::{HealthValue, HealthValues, mean, slope};
 use dujiang_types::UnitId;
 
@@ -14,8 +14,13 @@ const DAY_S: f64 = 86_400.0;
 /// The most units that a query names. A query for more units reads the series of all units.
 const NAMED_UNITS_MAX: usize = 50;
 
-/// The rows of each unit, or the reason why the unit has none.
-type Results = BTreeMap<UnitId, ApiResult<Vec<HealthValues>>>;
+/// What the examination of some units has found.
+pub(super) struct Results {
+    /// The rows of each unit, or the reason why the unit has none.
+    pub(super) rows: BTreeMap<UnitId, ApiResult<Vec<HealthValues>>>,
+    /// Why the metrics may be incomplete.
+    pub(super) warnings: Vec<String>,
+}
 
 /// One row for each wait event of each unit. The rows count the sessions of all replicas, so a move leaves no gap.
 pub(super) async fn waits(
@@ -32,10 +37,9 @@ pub(super) async fn waits(
          count_over_time(pg_stat_activity_active_sessions{{{labels},wait_event=\"CPU\"}}[{step_s}s]))"
     );
     let all = proxy::query_range(cluster, &promql, step_s, POINTS).await?;
+    let events = by_unit(&all);
 
-    Ok(per_unit(units, |unit| {
-        wait_rows(&of_unit(&all, unit).collect::<Vec<_>>())
-    }))
+    Ok(per_unit(units, &all, |unit| wait_rows(events.get(unit)?)))
 }
 
 fn wait_rows(events: &[&RangeSeries]) -> Option<Vec<HealthValues>> {
@@ -87,9 +91,13 @@ pub(super) async fn growth(
     let limits = read("dujiang_agent_database_limit_bytes", 1).await?;
     let used = read("dujiang_agent_database_used_bytes", 1).await?;
 
-    Ok(per_unit(units, |unit| {
-        let current = |all: &[RangeSeries]| *of_unit(all, unit).next()?.values.last()?;
-        let trend = &of_unit(&sizes, unit).next()?.values;
+    let trends = by_unit(&sizes);
+    let limits = by_unit(&limits);
+    let used = by_unit(&used);
+
+    Ok(per_unit(units, &sizes, |unit| {
+        let current = |all: &SeriesByUnit<'_>| *all.get(unit)?.first()?.values.last()?;
+        let trend = &trends.get(unit)?.first()?.values;
         Some(vec![growth_row(
             trend,
             step_s,
@@ -145,17 +153,36 @@ fn matchers(units: &[&UnitId]) -> String {
     format!("job=\"agent\",unit=~\"{pattern}\"")
 }
 
-fn of_unit<'a>(all: &'a [RangeSeries], unit: &'a UnitId) -> impl Iterator<Item = &'a RangeSeries> {
-    all.iter()
-        .filter(|series| series.label("unit") == unit.as_str())
+type SeriesByUnit<'a> = BTreeMap<&'a str, Vec<&'a RangeSeries>>;
+
+fn by_unit(result: &RangeResult) -> SeriesByUnit<'_> {
+    let mut grouped = SeriesByUnit::new();
+    for series in &result.series {
+        grouped
+            .entry(series.label("unit"))
+            .or_default()
+            .push(series);
+    }
+    grouped
 }
 
-fn per_unit(units: &[&UnitId], rows_of: impl Fn(&UnitId) -> Option<Vec<HealthValues>>) -> Results {
+fn per_unit(
+    units: &[&UnitId],
+    source: &RangeResult,
+    rows_of: impl Fn(&str) -> Option<Vec<HealthValues>>,
+) -> Results {
     let no_metrics = || rejected("the database has no metrics for this period");
-    units
-        .iter()
-        .map(|unit| ((*unit).clone(), rows_of(unit).ok_or_else(no_metrics)))
-        .collect()
+    let rows = units.iter().map(|unit| {
+        (
+            (*unit).clone(),
+            rows_of(unit.as_str()).ok_or_else(no_metrics),
+        )
+    });
+
+    Results {
+        rows: rows.collect(),
+        warnings: source.warnings.clone(),
+    }
 }
 
 fn row(trend: &[Option<f64>], numbers: &[(&str, Option<f64>)]) -> HealthValues {

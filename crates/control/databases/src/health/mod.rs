@@ -123,7 +123,10 @@ async fn get_database_health(
                 sample_s: range_s,
                 with_platform: query.with_platform,
             };
-            examine_primaries(&cluster, &units, probe).await
+            history::Results {
+                rows: examine_primaries(&cluster, &units, probe).await,
+                warnings: Vec::new(),
+            }
         }
     };
 
@@ -131,7 +134,7 @@ async fn get_database_health(
     let mut missing = BTreeMap::new();
     for id in ids {
         let no_answer = || Err(rejected("the primary did not respond in time"));
-        match results.remove(id).unwrap_or_else(no_answer) {
+        match results.rows.remove(id).unwrap_or_else(no_answer) {
             Ok(found) => rows.extend(found.into_iter().map(|values| HealthRow {
                 unit: id.clone(),
                 values,
@@ -143,7 +146,10 @@ async fn get_database_health(
     }
 
     let limit = query.limit.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX);
-    Ok(Json(HealthReport::new(query.topic, rows, missing, limit)))
+    Ok(Json(HealthReport {
+        warnings: results.warnings,
+        ..HealthReport::new(query.topic, rows, missing, limit)
+    }))
 }
 
 /// Asks the primaries concurrently. The result lacks the units that have not answered in time.

@@ -80,7 +80,8 @@ impl Workflow for FleetWorkflow {
             }
             FleetJob::Update(change) => update::validate(change).map(|()| change.to_string())?,
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
-            FleetJob::Reindex | FleetJob::RebuildIndexes { .. } => params.job.name().to_owned(),
+            FleetJob::Reindex => "reindex, which blocks writes".to_owned(),
+            FleetJob::RebuildIndexes { .. } => "reindex concurrently".to_owned(),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
             FleetJob::Migrate(plan) => migrate::describe(&ctx.cluster, plan).await?,

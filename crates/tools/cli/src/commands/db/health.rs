@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_client::Method;
 use dujiang_commands::commands::query::bar;
-use dujiang_commands::context::Context;
+use dujiang_commands::context::{Context, print_warning};
 use dujiang_commands::format::{self, parse_duration};
 use dujiang_commands::output::{self, Format};
 use dujiang_commands::progress::Progress;
@@ -137,6 +137,9 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let report: HealthReport = context.call(request.json())?;
     drop(progress);
 
+    for warning in &report.warnings {
+        print_warning(warning);
+    }
     if args.output == Format::Json {
         output::json(&report)?;
     } else {
@@ -193,10 +196,14 @@ fn check_complete(report: &HealthReport) -> Result<(), Failure> {
 fn render(value: Option<&HealthValue>, format: HealthFormat) -> String {
     match value {
         None => "-".to_owned(),
-        Some(HealthValue::Text(text)) => match text.char_indices().nth(TEXT_CHARS_MAX) {
-            Some((end, _)) => format!("{}...", &text[..end]),
-            None => text.clone(),
-        },
+        Some(HealthValue::Text(text)) => {
+            // The output permits the CLI's own color codes, which an application could put into a table's name.
+            let text = text.replace('\x1b', "\\x1b");
+            match text.char_indices().nth(TEXT_CHARS_MAX) {
+                Some((end, _)) => format!("{}...", &text[..end]),
+                None => text,
+            }
+        }
         Some(HealthValue::Number(number)) => render_number(*number, format),
         Some(HealthValue::Trend(values)) => {
             let peak = values.iter().flatten().copied().fold(0.0, f64::max);
