@@ -297,3 +297,35 @@ async fn restored_store_learns_of_an_import_from_the_fence() {
         assert_eq!(backup.closed.is_some(), latest.closed.is_some(), "{kind}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn dump_is_refused_until_the_zone_allows_its_extensions() {
+    let ImportCase {
+        server,
+        hosts: _hosts,
+        ..
+    } = Box::pin(setup("")).await;
+    let params =
+        json!({"database": UNIT, "sha256": "0".repeat(64), "extensions": ["cube", "postgis"]});
+    let import = || {
+        let request = server.request(Method::POST, "/v1/operations?dry_run=true");
+        request
+            .json(&json!({"type": "import-dump", "params": params}))
+            .send()
+    };
+
+    let refusal = import().await.unwrap().text().await.unwrap();
+    assert!(
+        refusal.contains("postgis is not allowed in this zone"),
+        "{refusal}"
+    );
+
+    let zone = json!({"spec": {"approval": true, "database_extensions": ["postgis"]}});
+    let request = server
+        .request(Method::PUT, "/v1/zones/internal")
+        .json(&zone);
+    request.send().await.unwrap().error_for_status().unwrap();
+    server.settle().await;
+    import().await.unwrap().error_for_status().unwrap();
+}

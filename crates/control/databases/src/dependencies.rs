@@ -6,20 +6,22 @@
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
+use dujiang_api::database_extensions::{self, PGAUDIT};
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cluster::unit_state::ObservedState;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_store::Txn;
 use dujiang_types::{DcId, OperationId, UnitId};
 use dujiang_unit::controller::mismatch;
 
-use crate::{conditions, lineage};
+use crate::{agents, conditions, lineage};
 
 /// The delay before the integrity metrics are updated, so that one update covers all changes of units within this time.
 const EXPORT_DELAY: Duration = Duration::from_secs(5);
@@ -61,6 +63,7 @@ pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<()>
             }
             describe_mismatch(&unit, &observed)
         };
+        let reason = reason.or_else(|| describe_missing_audit(cluster, &unit));
         conditions::set_fault(cluster, &unit, VERSIONS_MATCH, reason.as_deref()).await?;
     }
 
@@ -148,6 +151,65 @@ fn describe_mismatch(unit: &Unit, observed: &ObservedState) -> Option<String> {
             "a failover to {dc} would need a repair, because on that standby, {change}; follow the runbook VersionMismatch"
         ))
     })
+}
+
+/// The data center of a replica whose host reports that it lacks the package of `extension`.
+fn replica_without(cluster: &Cluster, unit: &Unit, extension: &str) -> Option<DcId> {
+    agents::view(cluster, unit)
+        .replicas
+        .into_iter()
+        .find(|(_, report)| {
+            report
+                .missing_extensions
+                .iter()
+                .any(|name| name == extension)
+        })
+        .map(|(dc, _)| dc)
+}
+
+/// Describes a replica that starts without pgAudit, although the unit's parameters ask for an audit log.
+fn describe_missing_audit(cluster: &Cluster, unit: &Unit) -> Option<String> {
+    if !unit.spec.parameters.contains_key(PGAUDIT_LOG) {
+        return None;
+    }
+
+    let dc = replica_without(cluster, unit, PGAUDIT)?;
+    Some(format!(
+        "the replica in {dc} cannot write an audit log, because its host lacks the package of pgaudit; follow the runbook VersionMismatch"
+    ))
+}
+
+/// Fails unless the unit's zone allows the extension `name`, and no host of the unit reports that it lacks the package.
+pub(crate) fn check_extension(cluster: &Cluster, unit: &Unit, name: &str) -> ApiResult<()> {
+    let allowed = dujiang_hosts::allowed_extensions(&cluster.unguarded_snapshot(), unit.scope());
+    database_extensions::check(name, &allowed).map_err(|error| rejected(error.to_string()))?;
+    check_package(cluster, unit, name)
+}
+
+/// Fails if a host of `target`, the new unit of an upgrade or a split, reports that it lacks an extension that `source`
+/// uses. The copy itself tests only the target's primary.
+pub(crate) fn check_target_packages(
+    cluster: &Cluster,
+    source: &Unit,
+    target: &Unit,
+) -> ApiResult<()> {
+    if source.spec.parameters.contains_key(PGAUDIT_LOG) {
+        check_package(cluster, target, PGAUDIT)?;
+    }
+
+    let used = reported(&ObservedState::of(cluster, source), &source.status.home).to_vec();
+    used.iter()
+        .filter(|dependency| dependency.kind == DependencyKind::Extension)
+        .try_for_each(|extension| check_package(cluster, target, &extension.name))
+}
+
+fn check_package(cluster: &Cluster, unit: &Unit, name: &str) -> ApiResult<()> {
+    match replica_without(cluster, unit, name) {
+        None => Ok(()),
+        Some(dc) => Err(rejected(format!(
+            "the host in {dc} lacks the extension {name}; install its package, and try again after a minute"
+        ))),
+    }
 }
 
 /// The controller that publishes two metrics for each unit, for alerts: whether its collation or extension versions

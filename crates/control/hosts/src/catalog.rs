@@ -27,7 +27,7 @@ use dujiang_types::{AppId, DcId, HostId, ObjectMeta, Revision, Secret, UnitId};
 
 use crate::keys::KeySnapshot;
 use crate::shared_documents;
-use crate::{records, storage};
+use crate::{change_feeds, records, storage, zone_extensions};
 
 /// The number of most recently purged units that an assignment lists for erasure. A host that is down while more units
 /// are purged keeps the older units' files, which no unit can open.
@@ -121,6 +121,7 @@ impl Catalog {
                 .into(),
             is_production,
             timing: cache.timing(),
+            database_extensions: zone_extensions::by_zone(cache),
         });
         self.storage = storage::assignments(cache, &self.keys);
         self.collectors = cache.datacenters.keys().flat_map(collectors).collect();
@@ -171,6 +172,16 @@ impl Catalog {
                 repository: repository.spec.clone(),
                 passphrases: self.keys.keyring().backup_passphrases(&source.unit),
             });
+        }
+
+        if let Work::Database {
+            command: Command::RestoreMasked { masking, .. },
+            ..
+        } = &mut work
+        {
+            masking.key = self
+                .keys
+                .masking_key(&masking.environment, masking.secret_version);
         }
 
         if let Work::Database { command, .. } = &mut work {
@@ -391,6 +402,13 @@ impl Catalog {
                     .map(|placement| &placement.host),
             );
             repositories.insert(unit.spec.repository());
+
+            for repository in self.cache.list::<BackupRepositorySpec>() {
+                let application = unit.spec.application.as_str();
+                if repository.spec.keeps_files_of(application) {
+                    repositories.insert(repository.id());
+                }
+            }
         }
 
         let hosts = peers
@@ -405,12 +423,14 @@ impl Catalog {
             .values()
             .filter(|(task, _)| task.hosts.contains(host))
             .map(|(task, work)| (task.id.clone(), Arc::clone(work)));
+        let feeds = change_feeds::section(&self.cache, &self.keys, host, assignment);
 
         AssignmentPatch {
             platform: Some(Arc::clone(&self.platform)),
             data_centers: replacement(&assignment.data_centers, self.data_centers.clone()),
             hosts: replacement(&assignment.hosts, hosts.collect()),
             repositories: replacement(&assignment.repositories, repositories.collect()),
+            change_feeds: replacement(&assignment.change_feeds, feeds),
             tasks: replacement(&assignment.tasks, tasks.collect()),
             ..AssignmentPatch::default()
         }

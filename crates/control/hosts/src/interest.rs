@@ -9,6 +9,7 @@ use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::change_feed::ChangeFeedSpec;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::documents::SHARED_CONFIG;
@@ -30,9 +31,11 @@ use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{AppId, HostId, UnitId};
 
 use crate::catalog::{Catalog, Outdated, share_of};
+use crate::change_feeds::feeds_of;
 use crate::placement::replica_hosts;
 use crate::records;
 use crate::storage;
+use crate::zone_extensions::ZONES;
 
 /// The assignments that a batch of changes may have outdated.
 #[derive(Debug, Default)]
@@ -103,6 +106,13 @@ impl Interest {
                     self.host(host).applications.insert(id.clone());
                 }
             }
+            ChangeFeedSpec::PLURAL => {
+                let versions = [old, &*catalog.cache].map(|cache| cache.get::<ChangeFeedSpec>(id));
+                for feed in versions.into_iter().flatten() {
+                    self.add_hosts_of(&catalog.cache, &feed.spec.application);
+                    self.add_hosts_of(&catalog.cache, &feed.spec.consumer);
+                }
+            }
             DataCenterSpec::PLURAL
             | HostSpec::PLURAL
             | SettingsSpec::PLURAL
@@ -110,6 +120,7 @@ impl Interest {
             | BackupRepositorySpec::PLURAL
             | ObjectStoreSpec::PLURAL
             | TombstoneSpec::PLURAL
+            | ZONES
             | REVOKED_HOSTS => self.is_global = true,
             OperationSpec::PLURAL => {
                 for key in records::keys_of(&catalog.cache, id) {
@@ -145,6 +156,13 @@ impl Interest {
         }
     }
 
+    /// Has the small sections compared again for the hosts with instances or replicas of an application.
+    fn add_hosts_of(&mut self, cache: &ResourceCache, application: &AppId) {
+        for host in hosts_of(cache, application) {
+            self.host(host);
+        }
+    }
+
     fn add_task(&mut self, catalog: &mut Catalog, key: &str) {
         for host in catalog.load_task(key) {
             self.host(&host);
@@ -170,6 +188,15 @@ impl Interest {
                         .is_none_or(|other| other.status.placement_on(&placement.host).is_none())
                 {
                     outdated.applications.insert(application.clone());
+                }
+            }
+
+            // The consumer of a change feed needs the addresses of the replicas.
+            if has_new_summary
+                || other.is_none_or(|other| other.status.placement != unit.status.placement)
+            {
+                for feed in feeds_of(new, application) {
+                    self.add_hosts_of(new, &feed.spec.consumer);
                 }
             }
 

@@ -5,6 +5,7 @@ mod addresses;
 mod buckets;
 mod caches;
 mod catalog;
+mod change_feeds;
 mod collector;
 mod feed;
 mod handlers;
@@ -19,6 +20,7 @@ mod singletons;
 mod storage;
 mod storage_keys;
 pub mod tasks;
+mod zone_extensions;
 
 use std::sync::Arc;
 
@@ -39,6 +41,7 @@ use crate::storage_keys::StorageKeys;
 pub use crate::records::assigned_work;
 pub use crate::reports::work_report;
 pub use crate::storage::s3_gateways;
+pub use crate::zone_extensions::allowed_extensions;
 pub use shared_documents::shared_documents;
 
 pub use crate::keys::AssignmentKeys;

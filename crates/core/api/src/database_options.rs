@@ -9,31 +9,9 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use crate::database_extensions::TRUSTED;
 use crate::durability::Durability;
 
-/// The extensions that PostgreSQL 15 to 18 let an ordinary role install (manual, "Additional Supplied Modules").
-const TRUSTED_EXTENSIONS: [&str; 20] = [
-    "btree_gin",
-    "btree_gist",
-    "citext",
-    "cube",
-    "dict_int",
-    "fuzzystrmatch",
-    "hstore",
-    "intarray",
-    "isn",
-    "lo",
-    "ltree",
-    "pg_trgm",
-    "pgcrypto",
-    "seg",
-    "tablefunc",
-    "tcn",
-    "tsm_system_rows",
-    "tsm_system_time",
-    "unaccent",
-    "uuid-ossp",
-];
 const RESERVED_ROLES: [&str; 2] = ["none", "public"];
 const RESERVED_ROLE_PREFIXES: [&str; 2] = ["dujiang", "pg_"];
 const ROLES_MAX: usize = 32;
@@ -66,6 +44,17 @@ pub struct DatabaseOptions {
     /// The size limit of each unit's database, in MiB. A tenant's new database gets 1024. Omitting the field keeps a tenant's limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mib: Option<u32>,
+    /// Lets the application read from standbys through `DATABASE_STANDBY_URL`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyOptions>,
+}
+
+/// How an application reads from the standbys of its databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StandbyOptions {
+    /// How far a standby may be behind its primary when a transaction starts, from 5 to 3600 seconds.
+    pub max_lag_s: u32,
 }
 
 /// The character type of a database. The encoding is UTF-8 with either type.
@@ -134,11 +123,11 @@ impl DatabaseOptions {
 
         for name in &self.extensions {
             errors.require(
-                TRUSTED_EXTENSIONS.contains(&name.as_str()),
+                TRUSTED.contains(&name.as_str()),
                 &format!("{field}.extensions"),
                 format!(
-                    "{name:?} is not one of the trusted extensions: {}",
-                    join(TRUSTED_EXTENSIONS)
+                    "{name:?} is not one of the trusted extensions: {}. If the zone allows the extension, create it in a migration with CREATE EXTENSION IF NOT EXISTS",
+                    join(TRUSTED)
                 ),
             );
         }
@@ -148,6 +137,14 @@ impl DatabaseOptions {
             &format!("{field}.size_mib"),
             format!("must be at least {SIZE_MIB_MIN}"),
         );
+
+        if let Some(standby) = self.standby {
+            errors.range(
+                &format!("{field}.standby.max_lag_s"),
+                standby.max_lag_s,
+                5..=3600,
+            );
+        }
 
         let roles = format!("{field}.roles");
         errors.length(&roles, self.roles.len(), 0..=ROLES_MAX);
@@ -177,7 +174,7 @@ impl<'de> Visitor<'de> for Shorthand {
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(
-            "true, false, or a map with locale, ctype, durability, extensions, roles and size_mib",
+            "true, false, or a map with locale, ctype, durability, extensions, roles, size_mib and standby",
         )
     }
 

@@ -8,6 +8,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The provided version of an extension or a collation that the PostgreSQL installation lacks.
+pub const MISSING: &str = "none";
+
 /// The kind of thing that a database depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -91,6 +94,13 @@ impl fmt::Display for DataDependency {
             return write!(
                 f,
                 "the library of collation {name} has changed from version {first} to {second}, and the indexes have not been reindexed since (installed version: {provided})"
+            );
+        }
+
+        if *kind == DependencyKind::Extension && provided == MISSING {
+            return write!(
+                f,
+                "the package of extension {name} {recorded} is not installed"
             );
         }
 

@@ -29,10 +29,14 @@ enum Domain {
     Memory(u64, u64),
     /// A duration, written with a unit or as a plain 0 if the range includes 0. The range is in milliseconds.
     Duration(u64, u64),
+    /// One or more of these words, separated by commas.
+    List(&'static [&'static str]),
 }
 
 /// The parameter that makes a database load the module `auto_explain`, and log the plans of slower statements.
 pub const AUTO_EXPLAIN: &str = "auto_explain.log_min_duration";
+/// The parameter that makes a database load pgAudit, and selects the classes of statements that pgAudit logs.
+pub const PGAUDIT_LOG: &str = "pgaudit.log";
 
 const MB: u64 = 1 << 10;
 const GB: u64 = 1 << 20;
@@ -66,6 +70,12 @@ const PARAMETERS: &[(&str, Domain)] = &[
     ("maintenance_work_mem", Domain::Memory(MB, 64 * GB)),
     ("max_files_per_process", Domain::Integer(100, 65_536)),
     ("max_parallel_workers_per_gather", Domain::Integer(0, 8)),
+    (
+        PGAUDIT_LOG,
+        Domain::List(&[
+            "all", "ddl", "function", "misc", "none", "read", "role", "write",
+        ]),
+    ),
     ("random_page_cost", Domain::Real(0.1, 100.0)),
     ("statement_timeout", Domain::Duration(0, DAY)),
     ("temp_file_limit", Domain::Memory(MB, 1_024 * GB)),
@@ -106,6 +116,12 @@ pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
         |number: Option<u64>, min, max| number.is_some_and(|number| (min..=max).contains(&number));
     let (is_valid, expected) = match domain(name)? {
         Domain::Boolean => (["on", "off"].contains(&value), "`on` or `off`".to_owned()),
+        Domain::List(words) => (
+            value
+                .split(',')
+                .all(|word| words.contains(&word.trim_matches(' '))),
+            format!("one or more of {}, separated by commas", words.join(", ")),
+        ),
         Domain::Integer(min, max) => (
             within(quantity(value, &[("", 1)]), min, max),
             format!("an integer from {min} to {max}"),
@@ -190,6 +206,7 @@ mod tests {
         for (name, value) in [
             ("work_mem", "8MB"),
             ("jit", "off"),
+            ("pgaudit.log", "ddl, role"),
             ("lock_timeout", "0"),
             ("random_page_cost", "1.1"),
         ] {
@@ -207,6 +224,7 @@ mod tests {
             ("checkpoint_timeout", "0"),
             ("random_page_cost", "1e1"),
             ("jit", "true "),
+            ("pgaudit.log", "ddl,\nrole"),
         ] {
             assert!(check(name, value).is_err(), "{name}={value}");
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_types::ParseError;
+use dujiang_types::{FieldErrors, ParseError};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -62,7 +62,7 @@ impl LogSources {
     pub const PARAMETER: &str = "sources";
 }
 
-/// External destinations of a data center's telemetry.
+/// The retention and the external destinations of a data center's telemetry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TelemetrySpec {
@@ -86,6 +86,81 @@ pub struct TelemetrySpec {
     /// The SMTP server through which alerts are sent to email receivers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<MailSpec>,
+    /// How long the data center keeps metrics and logs, and how much disk space they may use.
+    #[serde(default, skip_serializing_if = "TelemetryRetention::is_default")]
+    pub retention: TelemetryRetention,
+}
+
+/// The time limits and size limits of metrics and logs. The oldest data is deleted when either limit is reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[serde(deny_unknown_fields)]
+pub struct TelemetryRetention {
+    /// The days for which metrics are kept at full resolution. Default and minimum: 15.
+    pub metrics_days: u16,
+    /// The disk space for metrics at full resolution on each collector, in GiB. Default: 2.
+    pub metrics_gib: u16,
+    /// The days for which one sample per five minutes is kept. Default: 400.
+    pub history_days: u16,
+    /// The disk space for the samples per five minutes on each collector, in GiB. Default: 2.
+    pub history_gib: u16,
+    /// The days for which logs and traces are kept. Default: 14.
+    pub logs_days: u16,
+    /// The disk space for logs and traces on each host, in GiB. Default: 4.
+    pub logs_gib: u16,
+}
+
+impl Default for TelemetryRetention {
+    /// Sized for about 10,000 series. The history needs no more space, because it keeps 1/30 of the samples 27 times as
+    /// long.
+    fn default() -> Self {
+        Self {
+            metrics_days: 15,
+            metrics_gib: 2,
+            history_days: 400,
+            history_gib: 2,
+            logs_days: 14,
+            logs_gib: 4,
+        }
+    }
+}
+
+impl TelemetryRetention {
+    const DAYS_MAX: u64 = 3660;
+
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Adds a message to `errors` for each limit that is out of range. Metrics must cover [`SLO_WINDOW_DAYS`]. No limit
+    /// can be 0, which Prometheus would read as unlimited.
+    pub(crate) fn validate(&self, errors: &mut FieldErrors) {
+        let gib_max = u64::from(u16::MAX);
+        for (field, value, min, max) in [
+            (
+                "metrics_days",
+                self.metrics_days,
+                u64::from(SLO_WINDOW_DAYS) + 1,
+                Self::DAYS_MAX,
+            ),
+            (
+                "history_days",
+                self.history_days,
+                u64::from(self.metrics_days),
+                Self::DAYS_MAX,
+            ),
+            ("logs_days", self.logs_days, 1, Self::DAYS_MAX),
+            ("metrics_gib", self.metrics_gib, 1, gib_max),
+            ("history_gib", self.history_gib, 1, gib_max),
+            ("logs_gib", self.logs_gib, 1, gib_max),
+        ] {
+            errors.range(
+                &format!("spec.telemetry.retention.{field}"),
+                value,
+                min..=max,
+            );
+        }
+    }
 }
 
 impl TelemetrySpec {

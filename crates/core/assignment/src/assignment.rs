@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::cache::CacheStatus;
+use dujiang_api::change_feed::FeedBinding;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -56,6 +57,8 @@ pub struct PlatformSummary {
     /// For each root key, a digest of which versions are active and trusted. A host reports the same digest once the
     /// host has those versions.
     pub key_stamps: BTreeMap<KeyName, String>,
+    /// The optional PostgreSQL extensions that each zone allows, by the zone's name.
+    pub database_extensions: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The shared configuration documents of an environment, prepared for one of its applications.
@@ -159,6 +162,8 @@ sections! {
     shared_documents: AppId => SharedDocuments,
     /// The primary and the replicas of each durable cache of the host's applications.
     caches: AppId => CacheStatus,
+    /// The change feeds of the host's units, and the feeds that the host's applications consume, by `FEED/UNIT`.
+    change_feeds: String => FeedBinding,
     /// The S3 gateways, nearest first, for each of the host's applications whose bucket has been created.
     s3_gateways: AppId => Vec<SocketAddr>,
     /// The object store by name, if this host is one of the object store's hosts.

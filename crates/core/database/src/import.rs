@@ -42,6 +42,9 @@ params! {
         /// Whether to drop the existing content of the unit's database before the dump is loaded.
         #[serde(default)]
         pub replace: bool,
+        /// The extensions that the dump creates. The import is refused before the upload if the unit cannot create one of them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub extensions: Vec<String>,
     }
     /// Dumps a unit's database. The requester downloads it while the operation runs, as `dujiang db export` does.
     ExportDatabase = "export-database", |params| target(&params.database), {

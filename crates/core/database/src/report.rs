@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::change_feed::FeedReport;
 use dujiang_types::{AppId, DcId, Epoch, Revision, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,9 @@ pub struct DatabaseReport {
     pub awaits_reconciliation: bool,
     /// The settings that take effect only after a restart, `version` among them.
     pub pending_restart: Vec<String>,
+    /// The extensions that the unit's zone allows or the unit's parameters need, but whose packages the host lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_extensions: Vec<String>,
     /// The version of the platform secret whose password the server has last accepted.
     pub secret_version: Option<u32>,
     /// The slots that the database's fence owns and admits. Only a primary whose fence has slots reports this field.
@@ -85,6 +89,9 @@ pub struct DatabaseReport {
     pub backups: Option<BackupStatus>,
     /// The read-only database copies on the replica's host, such as restored backups.
     pub copies: Vec<DatabaseCopy>,
+    /// The state of each change feed, by the feed's database role. Only a primary reports this field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub feeds: BTreeMap<String, FeedReport>,
 }
 
 /// The state of a primary's backups and WAL archiving.

@@ -140,6 +140,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         instances,
         tasks,
         serving: None,
+        serving_files: JoinSet::new(),
     };
     tokio::select! {
         () = agent.run() => {}
@@ -210,6 +211,8 @@ struct Agent {
     instances: Instances,
     tasks: BTreeMap<UnitId, JoinHandle<()>>,
     serving: Option<JoinHandle<()>>,
+    /// The server of application files, which stops when the agent is dropped.
+    serving_files: JoinSet<()>,
 }
 
 impl Agent {
@@ -276,6 +279,14 @@ impl Agent {
     }
 
     fn serve(&mut self, host: &HostSpec) {
+        if self.serving_files.is_empty() {
+            self.serving_files.spawn(crate::application_files::serve(
+                self.shared.clone(),
+                self.resources.clone(),
+                host.address,
+            ));
+        }
+
         self.serving.get_or_insert_with(|| {
             lease_thread::handle().spawn(server::serve(
                 self.shared.clone(),
@@ -424,7 +435,8 @@ impl Agent {
         address: SocketAddr,
         secret: Keyring,
     ) -> Settings {
-        let applications = &self.resources.borrow().applications;
+        let resources = self.resources.borrow();
+        let applications = &resources.applications;
         Settings {
             has_sidecars: applications
                 .get(&unit.spec.application)
@@ -450,7 +462,7 @@ impl Agent {
                 &self.shared.options.host,
             )),
             tuning: Tuning::of(&unit.spec),
-            parameters: unit.spec.parameters.clone(),
+            parameters: resources.parameters_of(unit),
             options: applications
                 .get(&unit.spec.application)
                 .map(|application| application.spec.database_options.clone())

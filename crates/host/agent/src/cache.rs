@@ -1,15 +1,17 @@
 //! The agent's copy of its host's assignment, kept current by a watch.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, Unit};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, PATCH_EVENT, SNAPSHOT_EVENT, Work,
 };
 use dujiang_client::{Client, Error, Event};
 use dujiang_database::command::Command;
+use dujiang_postgres::with_allowed_extensions;
 use dujiang_types::{DcId, HostId, UnitId};
 use tokio::sync::watch;
 
@@ -44,6 +46,25 @@ impl From<Assignment> for ResourceCache {
 }
 
 impl ResourceCache {
+    /// The PostgreSQL parameters of a unit, together with the extensions that the unit's zone allows.
+    pub(crate) fn parameters_of(&self, unit: &Unit) -> BTreeMap<String, String> {
+        // Admission sets the label on every application outside the built-in environment.
+        let zone = if unit.scope().is_built_in() {
+            Some("internal")
+        } else {
+            self.applications
+                .get(&unit.spec.application)
+                .and_then(|application| application.metadata.labels.get("zone"))
+                .map(String::as_str)
+        };
+
+        let parameters = unit.spec.parameters.clone();
+        match zone.and_then(|zone| self.platform.database_extensions.get(zone)) {
+            Some(allowed) => with_allowed_extensions(parameters, allowed),
+            None => parameters,
+        }
+    }
+
     fn apply(&mut self, host: &HostId, patch: AssignmentPatch, is_snapshot: bool) {
         let removes_host = matches!(patch.hosts.get(host), Some(None));
         self.receiver

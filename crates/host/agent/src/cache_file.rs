@@ -4,6 +4,7 @@
 //! The file can be arbitrarily stale. Until [`ResourceCache::synced`] is true it is used only for promises
 //! and to keep instances running, never to change a database.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -52,6 +53,7 @@ struct CacheFile {
     is_production: bool,
     timing: TimingProfile,
     store_generation: Revision,
+    database_extensions: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl CacheFile {
@@ -75,6 +77,7 @@ impl CacheFile {
             is_production: assignment.platform.is_production,
             timing: assignment.platform.timing,
             store_generation: assignment.platform.store_generation,
+            database_extensions: assignment.platform.database_extensions.clone(),
         }
     }
 }
@@ -114,6 +117,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
             is_production: file.is_production,
             timing: file.timing,
             store_generation: file.store_generation,
+            database_extensions: file.database_extensions,
             ..PlatformSummary::default()
         }),
         ..Assignment::default()

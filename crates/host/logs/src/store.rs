@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use dujiang_api::telemetry::TelemetryRetention;
 use dujiang_service::lock;
 use jiff::Timestamp;
 use tokio::sync::broadcast;
@@ -31,13 +32,19 @@ pub struct Limits {
     pub age: Duration,
 }
 
+impl From<TelemetryRetention> for Limits {
+    fn from(retention: TelemetryRetention) -> Self {
+        Self {
+            bytes: u64::from(retention.logs_gib) << 30,
+            age: Duration::from_secs(u64::from(retention.logs_days) * 24 * 60 * 60),
+        }
+    }
+}
+
 impl Default for Limits {
     /// Retains 4 GiB, which is about 15 million lines, for at most 14 days.
     fn default() -> Self {
-        Self {
-            bytes: 4 << 30,
-            age: Duration::from_secs(14 * 24 * 60 * 60),
-        }
+        TelemetryRetention::default().into()
     }
 }
 
@@ -61,7 +68,7 @@ pub struct Logs(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    limits: Limits,
+    limits: Mutex<Limits>,
     writer: Mutex<Writer>,
     ingest_lock: Mutex<()>,
     tail: broadcast::Sender<Arc<[Line]>>,
@@ -112,7 +119,7 @@ impl Logs {
 
         let inner = Inner {
             dir: dir.to_owned(),
-            limits,
+            limits: Mutex::new(limits),
             writer: Mutex::new(writer),
             ingest_lock: Mutex::new(()),
             tail: broadcast::Sender::new(TAIL_BATCHES),
@@ -122,6 +129,16 @@ impl Logs {
         };
 
         Ok(Self(Arc::new(inner)))
+    }
+
+    /// The current size limit and age limit.
+    pub fn limits(&self) -> Limits {
+        *lock(&self.0.limits)
+    }
+
+    /// Changes the limits. The next write deletes the segments that exceed the new limits.
+    pub fn set_limits(&self, limits: Limits) {
+        *lock(&self.0.limits) = limits;
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -203,7 +220,7 @@ impl Logs {
 
     /// Rotates the active segment if necessary and deletes segments beyond the limits.
     fn apply_retention(&self, writer: &mut Writer) -> Result<(), Error> {
-        let Limits { bytes, age } = self.0.limits;
+        let Limits { bytes, age } = self.limits();
         let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
         let segment = &writer.segment;
         if segment.bytes() > bytes / u64::from(SEGMENTS)
@@ -325,7 +342,8 @@ mod tests {
             bytes: 2 << 20,
             age: LONG,
         };
-        let logs = Logs::open(dir.path(), limits).unwrap();
+        let logs = Logs::open(dir.path(), Limits::default()).unwrap();
+        logs.set_limits(limits);
         let lines = |round: i32| {
             let text =
                 |index: i32| format!("round{round} {}", i64::from(round * 7919 + index).pow(2));

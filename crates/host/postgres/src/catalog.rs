@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use crate::config::{READ_ONLY_CONNECTIONS, sync_names};
 use crate::drift::{FENCE, protected};
 use crate::error::PostgresError;
+use crate::extensions::installer_sql;
 use crate::options::extensions_sql;
 use crate::replica::Replica;
 use crate::settings::{
@@ -397,6 +398,7 @@ fn objects_sql() -> String {
         include_str!("fence.sql"),
         include_str!("custom_settings.sql"),
         include_str!("read_only.sql"),
+        &installer_sql(),
         READ_UNPRIVILEGED,
         &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST),
     ]

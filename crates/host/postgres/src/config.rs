@@ -6,17 +6,22 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use dujiang_api::database_extensions::PGAUDIT;
+use dujiang_api::parameters::{AUTO_EXPLAIN, PGAUDIT_LOG};
 use dujiang_api::unit::SyncSet;
 use dujiang_service::{files, lock};
 use dujiang_types::DcId;
 
 use crate::drift::{self, DriftLog, PINNED};
 use crate::error::{PostgresError, file_error};
+use crate::extension_policy;
 use crate::installation::Installation;
 use crate::origins::{self, ORIGINS_MAX};
 use crate::settings::{
-    ListenMode, ROLE_AGENT, ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION, Settings,
+    ListenMode, ROLE_AGENT, ROLE_DBA, ROLE_FEEDS, ROLE_MAINTENANCE, ROLE_READ_ONLY,
+    ROLE_REPLICATION, Settings,
 };
+use crate::size_parameters::CHECKPOINT_MINUTES;
 use crate::state::{State, Upstream};
 
 /// The authentication method in `pg_hba.conf`, which requires both a password and a platform certificate whose common
@@ -155,7 +160,12 @@ impl ConfigFiles {
 
         let values = parameters(settings, state, self, name);
         let managed = main_text(&values);
-        let hba = hba_text(settings, state.open);
+        let mut hba = hba_text(settings, state.open);
+        // Sidecars read from a standby only while it follows a primary. A promotion removes the upstream first.
+        if settings.has_sidecars && upstream.is_some() {
+            let app = &settings.application;
+            let _ = writeln!(hba, "hostssl \"{app}\" \"{app}\" all {AUTH}");
+        }
         let main = with_custom(&managed, &written.custom, installation);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
@@ -426,7 +436,7 @@ fn parameters(
     } else {
         ("5s", "10s")
     };
-    vec![
+    let mut values = vec![
         ("listen_addresses", listen),
         ("port", settings.address.port().to_string()),
         ("unix_socket_directories", sockets.to_owned()),
@@ -485,7 +495,7 @@ fn parameters(
         ),
         ("max_wal_size", format!("{}MB", tuning.max_wal_mb())),
         ("wal_buffers", format!("{}MB", tuning.wal_buffers_mb())),
-        ("checkpoint_timeout", "2min".to_owned()),
+        ("checkpoint_timeout", format!("{CHECKPOINT_MINUTES}min")),
         ("checkpoint_completion_target", "0.9".to_owned()),
         // Compressing full-page images reduces WAL volume by about a third.
         ("wal_compression", "lz4".to_owned()),
@@ -539,7 +549,10 @@ fn parameters(
             "pg_catalog.english".to_owned(),
         ),
         ("lc_messages", "C".to_owned()),
-    ]
+    ];
+
+    values.extend(tuning.memory_parameters());
+    values
 }
 
 fn main_text(values: &[(&str, String)]) -> String {
@@ -556,9 +569,16 @@ fn with_custom(
     custom: &BTreeMap<String, String>,
     installation: &Installation,
 ) -> String {
-    let mut text = managed.to_owned();
-    if custom.contains_key(dujiang_api::parameters::AUTO_EXPLAIN) {
-        let libraries = installation.preload_libraries(&["pg_stat_statements", "auto_explain"]);
+    let mut text = managed.to_owned() + &extension_policy::comment(custom);
+
+    let mut modules = vec!["pg_stat_statements"];
+    for (parameter, module) in [(AUTO_EXPLAIN, "auto_explain"), (PGAUDIT_LOG, PGAUDIT)] {
+        if custom.contains_key(parameter) {
+            modules.push(module);
+        }
+    }
+    if modules.len() > 1 {
+        let libraries = installation.preload_libraries(&modules);
         let _ = writeln!(
             text,
             "shared_preload_libraries = '{}'",
@@ -592,6 +612,11 @@ fn hba_text(settings: &Settings, is_open: bool) -> String {
     );
     if is_open {
         let _ = writeln!(text, "hostssl \"{app}\" \"{app}\",{ROLE_DBA} all {AUTH}");
+        // A consumer's certificate names the consuming application, not the feed's role.
+        let _ = writeln!(
+            text,
+            "hostssl \"{app}\" +{ROLE_FEEDS} all scram-sha-256 clientcert=verify-ca"
+        );
     }
 
     text

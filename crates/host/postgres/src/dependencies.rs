@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::dependency::{DataDependency, DependencyKind, MISSING};
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 
@@ -20,16 +20,21 @@ pub(crate) const WITH_COLLATIONS: &str = include_str!("collations.sql");
 /// The maximum number of collations in a report, because an application can create any number of them. Mismatched
 /// collations are reported first.
 const COLLATIONS_MAX: usize = 16;
-/// The placeholder that is reported as the provided version of an extension or a collation that the PostgreSQL
-/// installation lacks.
-const MISSING: &str = "none";
 
 /// SQL expression: the build options on which the format of the files depends. PostgreSQL does not start if they differ.
 const BUILD_OPTIONS: &str = "(SELECT concat_ws('/', database_block_size, blocks_per_segment, wal_block_size,
     max_identifier_length, max_index_columns, max_toast_chunk_size, max_data_alignment) FROM pg_control_init())";
 /// A query for the database's extensions, with the recorded and the installed version of each. `plpgsql` and
 /// `pg_stat_statements` are left out, because they store no data.
-const EXTENSIONS: &str = "SELECT extname, extversion, default_version FROM pg_extension
+///
+/// An extension without its library counts as not installed. Debian ships the scripts of some extensions in a separate
+/// package.
+const EXTENSIONS: &str = "SELECT extname, extversion, CASE WHEN NOT EXISTS (
+        SELECT FROM (
+            SELECT DISTINCT probin FROM pg_depend JOIN pg_proc AS p ON (p.tableoid, p.oid) = (classid, objid)
+            WHERE (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e') AND probin ~ '^[$]libdir/[^.]+$') AS libraries, pg_config
+        WHERE pg_config.name = 'PKGLIBDIR' AND (pg_stat_file(replace(probin, '$libdir', setting) || '.so', true)).size IS NULL
+    ) THEN default_version END FROM pg_extension AS e
     LEFT JOIN pg_available_extensions ON name = extname WHERE extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY extname";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,6 +73,27 @@ impl Replica {
         }
 
         Ok(dependencies)
+    }
+
+    /// Inspects the dependencies again if an extension was created since the last inspection. A standby whose host lacks
+    /// the extension's package thus stops being a target for moves within seconds.
+    pub(crate) async fn inspect_new_extensions(
+        &self,
+        session: &Session,
+    ) -> Result<(), PostgresError> {
+        let list = "SELECT extname FROM pg_extension WHERE extname NOT IN ('plpgsql', 'pg_stat_statements')";
+        let rows = session.prepared_rows("list the extensions", list).await?;
+        let is_known = |name: &str| {
+            lock(&self.dependencies)
+                .iter()
+                .any(|known| known.name == name)
+        };
+
+        let are_all_known = rows.iter().filter_map(|row| row.get(0)).all(is_known);
+        if !are_all_known {
+            Box::pin(self.inspect_dependencies()).await?;
+        }
+        Ok(())
     }
 
     /// The database's dependencies, with the versions that `candidate` would provide. The replica is not changed.

@@ -61,7 +61,10 @@ impl Replica {
             self.enforce_catalogs().await?;
         } else if let Ok(session) = self.session().await {
             lock(&self.unlogged_tables).clear();
+            // Replay fails if readers have filled the lock table.
+            self.terminate_blockers(&session).await?;
             self.terminate_interfering_readers(&session).await?;
+            self.inspect_new_extensions(&session).await?;
         }
 
         self.files.drift().checked_at = Some(started);

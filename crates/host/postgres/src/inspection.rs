@@ -10,7 +10,7 @@ use dujiang_service::proc;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::settings::{ROLE_AGENT, ROLE_REPLICATION};
+use crate::settings::{ROLE_AGENT, ROLE_REPLICATION, Tuning};
 use crate::sql::field;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,13 +60,19 @@ impl Replica {
             let sql = format!(
                 "SELECT name FROM pg_settings WHERE pending_restart
                  OR name = 'shared_buffers' AND pg_size_bytes(current_setting(name)) <> {}::bigint << 20 ORDER BY name",
-                unit.spec.buffers_mb
+                unit.spec.shared_buffers_mb()
             );
             let rows = session.rows("list pending restarts", &sql).await?;
             report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
+            report.missing_extensions = Box::pin(self.prepare_extensions(&session, unit)).await?;
             report.awaits_reconciliation = self.awaits_reconciliation().await?;
             if self.has_outdated_guard() {
                 report.pending_restart.push(PENDING_GUARD.to_owned());
+            }
+            if report.pending_restart.is_empty()
+                && self.has_other_memory_limits(Tuning::of(&unit.spec))
+            {
+                report.pending_restart.push("memory_mib".to_owned());
             }
         }
 

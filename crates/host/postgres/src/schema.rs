@@ -25,9 +25,13 @@ const MIGRATIONS_TABLE: &str = "SELECT pg_advisory_xact_lock(1684826985, 1);
     CREATE TABLE IF NOT EXISTS public.dujiang_migrations (component text NOT NULL, version integer NOT NULL,
         checksum bytea NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (component, version))";
 
-/// SQL condition: the row of `pg_namespace` is one of the application's schemas.
+/// SQL condition: the row of `pg_namespace` is one of the application's schemas. A schema that an extension's script
+/// has created, such as `oracle`, is not.
 pub(crate) const IS_APPLICATION_SCHEMA: &str =
-    "nspname !~ '^(pg_|information_schema$|dujiang$|dujiang_altered_)'";
+    "(nspname !~ '^(pg_|information_schema$|dujiang$|dujiang_altered_)' AND nspname NOT IN (
+        SELECT member.nspname FROM pg_catalog.pg_namespace AS member
+        JOIN pg_catalog.pg_depend ON (classid, objid, deptype) = (member.tableoid, member.oid, 'e')
+        JOIN pg_catalog.pg_roles ON pg_roles.oid = member.nspowner AND rolsuper))";
 
 /// The application's objects, without partitions. A definition omits whatever PostgreSQL versions print differently, such as expressions.
 async fn objects(session: &Session) -> Result<SchemaObjects, PostgresError> {

@@ -33,7 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// SQL that keeps a superuser's later statements out of logs, metrics and `pg_stat_activity`. Run it before any
 /// statement that contains a password.
 pub(crate) const UNLOGGED_STATEMENTS: &str = "SET log_statement = none; SET log_min_error_statement = panic; \
-    SET log_min_duration_statement = -1; SET pg_stat_statements.track = none; SET track_activities = off";
+    SET log_min_duration_statement = -1; SET pg_stat_statements.track = none; SET track_activities = off; \
+    SET pgaudit.log = none";
 
 /// The startup options of the agent's sessions. Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither
 /// can change how the agent's statements run.

@@ -818,6 +818,26 @@ groups:
         annotations:
           summary: "The collector in {{ $labels.dc }} cannot evaluate a rule, so some faults may raise no alerts"
           runbook_url: docs/runbooks/RuleEvaluationFailing.md
+      # Prometheus deletes nothing early below its size limit, so this alert fires first. A deletion can bring the usage back under
+      # 80%. The counter then keeps the alert firing until Prometheus restarts, which a change of the limit causes.
+      - alert: MetricsRetentionAtRisk
+        expr: |
+          max by (dc, job) (prometheus_tsdb_storage_blocks_bytes{job=~"prometheus|history", dujiang_collector=""})
+            + max by (dc, job) (prometheus_tsdb_wal_storage_size_bytes{job=~"prometheus|history", dujiang_collector=""})
+            > 0.8 * max by (dc, job) (prometheus_tsdb_retention_limit_bytes{job=~"prometheus|history", dujiang_collector=""})
+          or max by (dc, job) (prometheus_tsdb_size_retentions_total{job=~"prometheus|history", dujiang_collector=""} > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The metrics of {{ $labels.job }} in {{ $labels.dc }} have reached 80% of their size limit, at which old metrics are deleted early"
+          runbook_url: docs/runbooks/MetricsRetentionAtRisk.md
+      - alert: LogRetentionAtRisk
+        expr: max by (dc, host) (dujiang_logs_storage_usage_ratio{job="telemetry"} > 0.8)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The logs on {{ $labels.host }} have reached 80% of their size limit, at which old logs are deleted early"
+          runbook_url: docs/runbooks/LogRetentionAtRisk.md
       # The lag is measured against the present. Prometheus' highest timestamp would count a forged sample from the future.
       - alert: RemoteWriteFailing
         expr: max by (dc, remote_name) (time() - prometheus_remote_storage_queue_highest_sent_timestamp_seconds > 600)

@@ -45,7 +45,8 @@ const EXTERNAL: &str = "-external-";
 /// All their other metrics are dropped.
 const PROMETHEUS_METRICS: &str = "up|process_.*|prometheus_remote_storage_(samples|samples_dropped|samples_failed|samples_pending|\
     queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
-    wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total|\
+    wal_storage_size_bytes|retention_limit_bytes|size_retentions_total|out_of_order_samples_total)|\
+    prometheus_rule_evaluation_failures_total|\
     alertmanager_notifications_failed_total";
 /// Allowlist of etcd metrics: leadership, disk latency and failures.
 const ETCD_METRICS: &str = "etcd_server_(has_leader|is_leader|leader_changes_seen_total|proposals_(pending|failed_total)|\

@@ -18,16 +18,6 @@ use crate::options::{Addresses, Options, TelemetryError};
 use crate::private_ca::{PrivateCa, write};
 use crate::takeover::Peers;
 
-/// The number of days for which Prometheus keeps metrics at full resolution.
-pub(crate) const RETENTION_DAYS: u32 = 15;
-/// The disk limit for full-resolution metrics, sized for 15 days of about 10,000 series.
-const RETENTION_SIZE: &str = "2GB";
-/// The number of days for which the long-term Prometheus keeps downsampled metrics, enough for a comparison with the
-/// previous year.
-const LONG_TERM_RETENTION_DAYS: u32 = 400;
-/// The disk limit for long-term metrics. It equals the full-resolution limit, because 1/30 of the samples are kept 27
-/// times as long.
-const LONG_TERM_RETENTION_SIZE: &str = "2GB";
 /// How long a series keeps its last value in rules and queries.
 ///
 /// A lost data center sends no staleness markers, so Prometheus' default would show its last values as current for five
@@ -185,7 +175,13 @@ impl Engines {
             files,
         );
         let storage = self.dir.join("metrics");
-        let mut args = Self::prometheus_args(&storage, RETENTION_DAYS, RETENTION_SIZE, LOOKBACK);
+        let retention = data_center.telemetry.retention;
+        let mut args = Self::prometheus_args(
+            &storage,
+            retention.metrics_days,
+            retention.metrics_gib,
+            LOOKBACK,
+        );
         args.push("--web.enable-remote-write-receiver".to_owned());
         // A reload that removes a remote write target, such as a standby that has stopped, blocks all queries and rules until
         // the target's queue is flushed. The default would wait a minute for that.
@@ -217,8 +213,8 @@ impl Engines {
         let storage = self.dir.join("history");
         let args = Self::prometheus_args(
             &storage,
-            LONG_TERM_RETENTION_DAYS,
-            LONG_TERM_RETENTION_SIZE,
+            retention.history_days,
+            retention.history_gib,
             LONG_TERM_LOOKBACK,
         );
         self.long_term
@@ -261,13 +257,14 @@ impl Engines {
         );
     }
 
-    fn prometheus_args(storage: &Path, days: u32, disk: &str, lookback: &str) -> Vec<String> {
+    fn prometheus_args(storage: &Path, days: u16, gib: u16, lookback: &str) -> Vec<String> {
         vec![
             "--web.enable-lifecycle".to_owned(),
             format!("--storage.tsdb.path={}", storage.display()),
             format!("--query.lookback-delta={lookback}"),
             format!("--storage.tsdb.retention.time={days}d"),
-            format!("--storage.tsdb.retention.size={disk}"),
+            // Prometheus' unit GB is 2^30 bytes.
+            format!("--storage.tsdb.retention.size={gib}GB"),
             format!("--query.max-concurrency={QUERIES_MAX}"),
             format!("--query.max-samples={SAMPLES_MAX}"),
             format!("--query.timeout={}s", QUERY_TIMEOUT.as_secs()),

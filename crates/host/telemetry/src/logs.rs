@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dujiang_api::host;
 use dujiang_api::telemetry::{LogsSpec, TracesSpec};
@@ -40,8 +41,16 @@ impl LogPipeline {
     /// Opens or creates the host's log store under `dc_dir`. Log files are read and lines are sent only from the first
     /// `apply` on.
     pub(crate) fn open(dc_dir: &Path) -> Result<Self, TelemetryError> {
+        // Other hosts can deliver lines before the data center's retention is known. The default limits must not delete
+        // the lines that a longer retention has kept.
+        let logs = Logs::open(&dc_dir.join("telemetry/logs"), Limits::default())?;
+        logs.set_limits(Limits {
+            bytes: logs.counts().bytes + Limits::default().bytes,
+            age: Duration::MAX,
+        });
+
         Ok(Self {
-            logs: Logs::open(&dc_dir.join("telemetry/logs"), Limits::default())?,
+            logs,
             dc_dir: dc_dir.to_owned(),
             followers: JoinSet::new(),
             receivers: Receivers::default(),
@@ -60,6 +69,7 @@ impl LogPipeline {
         let Some(data_center) = inventory.data_center(&options.dc) else {
             return;
         };
+        self.logs.set_limits(data_center.telemetry.retention.into());
         if self.followers.is_empty() {
             self.follow(options, inventory);
         }
@@ -163,13 +173,18 @@ impl LogPipeline {
 /// Collects the log store's own metrics: the lines stored, the disk usage, and the lines deleted before they were
 /// delivered.
 #[expect(clippy::cast_precision_loss, reason = "these counters fit in 53 bits")]
-pub(crate) fn collect(logs: &Logs) -> [MetricFamily; 3] {
+pub(crate) fn collect(logs: &Logs) -> [MetricFamily; 4] {
     let counts = logs.counts();
     [
         MetricFamily::counter("dujiang_logs_lines", "Log lines stored since startup")
             .with_value(counts.lines as f64),
         MetricFamily::gauge("dujiang_logs_storage_bytes", "Disk usage of the log store")
             .with_value(counts.bytes as f64),
+        MetricFamily::gauge(
+            "dujiang_logs_storage_usage_ratio",
+            "Disk usage of the log store, divided by its size limit",
+        )
+        .with_value(counts.bytes as f64 / logs.limits().bytes as f64),
         MetricFamily::counter(
             "dujiang_logs_unsent_lines",
             "Log lines deleted before delivery",

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 use crate::coverage::{Coverage, Observation, Store, Subject, append_warnings, log_warnings};
 use crate::engine::Backend;
-use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
+use crate::engines::{Backends, QUERY_TIMEOUT};
 use crate::inventory::Inventory;
 use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
@@ -340,7 +340,11 @@ async fn read(State(app): State<App>, request: Request) -> Response {
         .flat_map(|form| form_urlencoded::parse(form).into_owned())
         .collect();
     let window = QueryWindow::of(&endpoint, &parameters, now());
-    let store = if window.start_s < now() - f64::from(RETENTION_DAYS) * DAY {
+    let retention = app
+        .inventory()
+        .and_then(|inventory| Some(inventory.data_center(&app.dc)?.telemetry.retention))
+        .unwrap_or_default();
+    let store = if window.start_s < now() - f64::from(retention.metrics_days) * DAY {
         Store::LongTerm
     } else {
         Store::Recent

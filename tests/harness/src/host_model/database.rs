@@ -8,6 +8,7 @@ use dujiang_database::command::{
     Command, CopyEndpoint, CopyProgress, TransferCommand, WritableCopy,
 };
 use dujiang_database::import::ImportCommand;
+use dujiang_database::masking::{Column, Table, coverage};
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{BackupStatus, DatabaseReport, ReindexOutcome};
@@ -87,6 +88,7 @@ impl Replica<'_> {
                 .into_iter()
                 .collect(),
             version: (!self.unit.status.awaits_restore).then_some(version),
+            missing_extensions: Vec::new(),
             bytes: Some(1),
             unresolved: None,
             awaits_reconciliation: self.database().awaits_reconciliation,
@@ -101,6 +103,7 @@ impl Replica<'_> {
             }),
             backups: self.backup_status().ok(),
             copies,
+            ..DatabaseReport::default()
         }
     }
 
@@ -149,7 +152,9 @@ impl Replica<'_> {
             }
             Command::Reindex => return Ok(json!(self.reindex()?)),
             Command::InspectSchema => return Ok(json!(self.database().schema)),
+            Command::ListMaskableTables => return Ok(json!(maskable_tables())),
             Command::Restore { .. }
+            | Command::RestoreMasked { .. }
             | Command::OpenCopy { .. }
             | Command::CheckIntegrity { .. }
             | Command::OpenWritableCopy { .. }
@@ -229,12 +234,28 @@ impl Replica<'_> {
     }
 
     fn execute_on_copy(&mut self, command: &Command) -> Result<Value, TaskError> {
+        if let Command::RestoreMasked { masking, .. } = command {
+            require(masking.key.is_some(), "the command has no masking key")?;
+            let covered = coverage(&masking.policy, &maskable_tables());
+            require(
+                covered.problems.is_empty(),
+                "a restored column has no masking rule",
+            )?;
+        }
+
         match command {
             Command::Restore {
                 copy,
                 source,
                 target,
                 operation,
+            }
+            | Command::RestoreMasked {
+                copy,
+                source,
+                target,
+                operation,
+                ..
             } => {
                 let key = (self.host.clone(), copy.clone());
                 if let Some(kept) = self.database().copies.get(&key) {
@@ -374,4 +395,17 @@ fn import_result(step: ImportCommand) -> Value {
         ImportCommand::Compare | ImportCommand::HandBack => json!(0),
         _ => Value::Null,
     }
+}
+
+/// The tables that every fake database has for masking.
+fn maskable_tables() -> [Table; 1] {
+    let column = Column {
+        name: "name".to_owned(),
+        ..Column::default()
+    };
+    [Table {
+        name: "public.customers".to_owned(),
+        columns: vec![column],
+        storage: Vec::new(),
+    }]
 }

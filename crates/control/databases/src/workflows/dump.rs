@@ -18,6 +18,7 @@ use dujiang_workflow::{Progress, Step};
 use super::import_steps::{admit_import, check_open, import_target, log_warnings};
 use super::locks::{self, DATABASE, DUMP};
 use super::steps::COPY_TIMEOUT_S;
+use crate::dependencies::check_extension;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoadStep {
@@ -50,6 +51,16 @@ impl Workflow for ImportDumpWorkflow {
     async fn admit(ctx: &mut Context, _: &Caller, params: &ImportDump) -> ApiResult<Admission> {
         let sha256 = &params.sha256;
         crate::dump_relay::check_digest(sha256)?;
+        let unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        crate::masking::check_dump(&ctx.cluster.unguarded_snapshot(), sha256, unit.scope())?;
+
+        let unit = import_target(&ctx.cluster, &params.database).await?;
+        for name in &params.extensions {
+            check_extension(&ctx.cluster, &unit, name)?;
+        }
 
         let subject = format!("the dump with the SHA-256 {sha256}");
         admit_import(&ctx.cluster, &params.database, &subject, params.replace).await

@@ -60,6 +60,7 @@ use super::locks::{self, TEST_RESTORE};
 use super::steps::{COPY_TIMEOUT_S, change_approval, on_primary, retry_on_primary, run_job};
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
 use crate::agents::{self, Poll};
+use crate::dependencies::check_target_packages;
 use crate::lineage;
 use crate::secret_rotation::check_may_link;
 
@@ -655,6 +656,8 @@ impl Attempt<'_> {
     }
 
     async fn compare(&mut self) -> ApiResult<Progress> {
+        check_target_packages(&self.ctx.cluster, &self.source, &self.target)?;
+
         let command = TransferCommand::Compare(self.publisher(Side::Source).await?);
         let Some(rows) = self.job::<u64>(Side::Target, command).await? else {
             return Ok(Progress::Waiting);

@@ -12,6 +12,7 @@
 //! of a `reindex-database` operation (ADR 0135).
 
 use dujiang_access::Action;
+use dujiang_api::database_extensions::PGAUDIT;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::parameters;
@@ -39,7 +40,7 @@ use super::locks;
 use super::reindex::closed_move_rejection;
 use super::steps::{CALL_INTERVAL, change_approval};
 use crate::agents;
-use crate::dependencies::reported;
+use crate::dependencies::{check_extension, reported};
 
 /// The number of moves after which an update gives up. An update needs two moves, so more mean that the moves keep
 /// failing.
@@ -192,6 +193,11 @@ pub(super) async fn preflight(
         return Err(rejected(format!(
             "the replica of {name} in {dc} is unreachable; see `dujiang status`"
         )));
+    }
+
+    if change.set.contains_key(parameters::PGAUDIT_LOG) {
+        agents::check_current_version(cluster)?;
+        check_extension(cluster, unit, PGAUDIT)?;
     }
 
     let Some(version) = &change.version else {

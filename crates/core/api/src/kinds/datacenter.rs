@@ -232,7 +232,9 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
         alerts,
         receivers,
         mail,
+        retention,
     } = telemetry;
+    retention.validate(errors);
 
     for (field, url) in [
         (

@@ -27,6 +27,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();
     registry.register::<crate::migration::MigrationSetSpec>();
+    registry.register::<crate::change_feed::ChangeFeedSpec>();
     registry.register::<crate::bucket::BucketSpec>();
     registry.register::<crate::replicated_volume::ReplicatedVolumeSpec>();
     registry.register::<crate::settings::ConfigSpec>();
@@ -123,6 +124,8 @@ mod tests {
             [{"port": 12000}, "spec.port"],
             [{"port": 8080}, "spec.port: 8080 is used by the gateway of a, b, c"],
             [{"buffers_mb": 1}, "spec.buffers_mb"],
+            [{"memory_mib": 255}, "spec.memory_mib"],
+            [{"memory_mib": 1000, "buffers_mb": 512}, "spec.memory_mib"],
             [{"slots": ["50-150"]}, "spec.slots[0]"],
             [{"slots": ["100-199", "199-200"]}, "spec.slots[1]"],
             [{"slots": []}, "spec.slots"],
@@ -199,6 +202,8 @@ mod tests {
             [{"gateway": {"port": 8080, "threads": 1, "dmz": {"port": 5401}}}, "spec.gateway.dmz.port"],
             [{"gateway": {"port": 8080, "threads": 0}}, "spec.gateway.threads"],
             [{"network": "127.0.14.0/24"}, "spec.network: cannot change"],
+            [{"telemetry": {"retention": {"metrics_days": 14}}}, "spec.telemetry.retention.metrics_days"],
+            [{"telemetry": {"retention": {"metrics_gib": 0}}}, "spec.telemetry.retention.metrics_gib"],
             [{"telemetry": {"logs": {"loki": "ftp://x"}}}, "spec.telemetry.logs.loki"],
             [{"telemetry": {"alerts": {"critical": "mailto:a@b"}}}, "spec.telemetry.alerts.critical"],
             [receiver(json!({"url_file": "robot", "template": "{\"text\": \"${summary}\"}"}))],

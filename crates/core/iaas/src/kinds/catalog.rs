@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::database_extensions::validate_allowed;
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
@@ -35,6 +36,9 @@ pub struct ZoneSpec {
     /// Hours for which deleted machines, volumes and snapshots remain restorable.
     #[serde(default = "default_retention_hours")]
     pub retention_hours: u16,
+    /// The PostgreSQL extensions that applications may create besides the trusted extensions, such as `postgis`. Removing an entry drops nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub database_extensions: BTreeSet<String>,
 }
 
 fn default_retention_hours() -> u16 {
@@ -69,6 +73,11 @@ impl Kind for ZoneSpec {
             ZONES.contains(&new.name()),
             "metadata.name",
             format!("must be one of {}", ZONES.join(", ")),
+        );
+        validate_allowed(
+            "spec.database_extensions",
+            &new.spec.database_extensions,
+            errors,
         );
     }
 

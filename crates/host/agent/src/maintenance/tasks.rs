@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::dependency::DataDependency;
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::replication::ReplicationReport;
-use dujiang_postgres::DivergenceMonitor;
-use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
+use dujiang_postgres::backup::{
+    Archiver, Repository, drop_archive_slot, list_copies, remove_unmasked_data,
+};
 use dujiang_postgres::reconciliation::ReplicaReconciler;
+use dujiang_postgres::{DivergenceMonitor, size_parameters};
 use dujiang_service::lock;
 use dujiang_types::Epoch;
 use futures_util::future::join_all;
@@ -58,9 +60,11 @@ impl Maintenance {
             self.inspect_periodically(),
             self.archive_while_primary(),
             self.renew_copies(),
+            self.remove_unmasked_data_periodically(),
             self.resume_cleanups(),
             self.observe_replication(),
             self.maintain_imports(),
+            self.keep_feeds_while_primary(),
             self.apply_options_while_primary(),
             self.enforce_space_while_primary(is_disk_full),
             self.enforce_while_primary()
@@ -116,14 +120,22 @@ impl Maintenance {
     async fn inspect_periodically(&self) {
         let mut resources = self.resources.clone();
         self.refresh_copies().await;
+        let mut database_bytes = 0;
         loop {
             let unit = self.unit(&resources.borrow_and_update());
             let size_mib = self.size_mib(&resources.borrow());
+            let extensions = resources.borrow().platform.database_extensions.clone();
             let mut pause = INSPECTION_RETRY;
             if let Some(unit) = &unit {
-                let unit = Self::with_temp_file_limit(unit, size_mib);
+                let mut unit = Unit::clone(unit);
+                unit.spec.parameters = resources.borrow().parameters_of(&unit);
+                for (name, value) in size_parameters(database_bytes) {
+                    unit.spec.parameters.entry(name.to_owned()).or_insert(value);
+                }
+                let unit = Self::with_temp_file_limit(&unit, size_mib);
                 match self.replica.apply_parameters(&unit).await {
                     Ok(mut report) => {
+                        database_bytes = report.bytes.unwrap_or(database_bytes);
                         if report.version.is_some() {
                             report.unresolved = self.count_unresolved().await;
                             let has_mismatch = Box::pin(self.inspect_dependencies()).await;
@@ -150,6 +162,7 @@ impl Maintenance {
             let is_changed = |resources: &ResourceCache| {
                 self.unit(resources).is_some_and(|unit| {
                     let is_new = Some(unit.metadata.revision) != revision
+                        || resources.platform.database_extensions != extensions
                         || self.size_mib(resources) != size_mib;
                     is_new && unit.status.phase == Phase::Serving
                 })
@@ -317,6 +330,16 @@ impl Maintenance {
         tokio::select! {
             never = archive_wal => never,
             never = take_backups => never,
+        }
+    }
+
+    /// Cleans up after a masked restore that failed while this agent was down, and so could not delete its copy.
+    async fn remove_unmasked_data_periodically(&self) {
+        loop {
+            sleep(INSPECTION_INTERVAL).await;
+            if let Err(error) = Box::pin(remove_unmasked_data(self.replica.settings())).await {
+                tracing::error!(unit = %self.name(), error = error.chain(), "cannot remove the unmasked data of a restore");
+            }
         }
     }
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use dujiang_api::database_extensions::PGAUDIT;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::migration::Migration;
+use dujiang_api::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::SyncSet;
 use dujiang_database::command::WritableCopy;
 use dujiang_types::hooks::SplitHooks;
@@ -12,6 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::copies::{CopyServer, list_copies};
 use crate::error::PostgresError;
+use crate::extension_policy::{self, with_allowed_extensions};
+use crate::extensions::update_installer;
 use crate::logical::LogicalReplication;
 use crate::settings::Settings;
 use crate::sql::{Session, literal};
@@ -21,8 +25,8 @@ const BUFFERS_MB_MAX: u32 = 256;
 /// How long a writable copy may take to accept connections, which allows for crash recovery after an agent's restart.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const START_POLL: Duration = Duration::from_millis(100);
-/// How often a copy's lease is renewed while the copy is reindexed: a third of the lease's duration.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a copy's lease is renewed while the copy is reindexed or masked: a third of the lease's duration.
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The lock timeout of schema migrations on a restored copy, where only autovacuum or a reader can hold a lock.
 const LOCK_TIMEOUT_MS: u32 = 10_000;
 
@@ -52,11 +56,13 @@ impl CopyServer {
         server.replica.settings.tuning.shared_buffers_mb =
             owner.tuning.shared_buffers_mb.min(BUFFERS_MB_MAX);
 
-        let fence = server.replica.fence_sql(Epoch(0), &no_standbys());
-        server.replica.start_standalone(no_standbys()).await?;
+        // The migrations that the copy has yet to apply may create extensions.
+        server.allow_extensions(owner).await?;
 
-        let session = server.wait_for_session().await?;
+        let fence = server.replica.fence_sql(Epoch(0), &no_standbys());
+        let session = server.start_standalone().await?;
         session.rows("write the fence", &fence).await?;
+        update_installer(&session).await?;
         Ok(server)
     }
 
@@ -88,8 +94,7 @@ impl CopyServer {
         }
 
         self.stop().await?;
-        replica.start_standalone(no_standbys()).await?;
-        self.wait_for_session().await?;
+        self.start_standalone().await?;
 
         let renew = async {
             loop {
@@ -108,7 +113,24 @@ impl CopyServer {
         self.stop().await
     }
 
-    async fn wait_for_session(&self) -> Result<Session, PostgresError> {
+    /// Lets the stopped copy create the extensions that its replica, `owner`, may create.
+    pub(super) async fn allow_extensions(&self, owner: &Settings) -> Result<(), PostgresError> {
+        let allowed = extension_policy::allowed(&owner.dir).await?;
+        let settings = &self.replica.settings;
+        let mut parameters = with_allowed_extensions(settings.parameters.clone(), &allowed);
+        if allowed.contains(PGAUDIT) {
+            parameters.insert(PGAUDIT_LOG.to_owned(), "none".to_owned());
+        }
+        self.replica
+            .files
+            .set_parameters(parameters, &settings.installation)?;
+        Ok(())
+    }
+
+    /// Starts the stopped server outside recovery, and returns a session as soon as the server accepts one.
+    pub(super) async fn start_standalone(&self) -> Result<Session, PostgresError> {
+        self.replica.start_standalone(no_standbys()).await?;
+
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             self.replica.extend_copy_lease().await?;

@@ -5,6 +5,7 @@ use std::io::Cursor;
 use std::path::Path;
 use std::pin::pin;
 
+use dujiang_api::database_extensions::TRUSTED;
 use futures_util::SinkExt as _;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
@@ -95,6 +96,12 @@ pub(super) async fn restore_from(
 
         let line = reader.line;
         let failed = |error: tokio_postgres::Error| statement_error(line, error);
+        let statement = match &reader.encoding {
+            Some(encoding) if !statement.is_ascii() => to_utf8(session, &statement, encoding)
+                .await
+                .map_err(failed)?,
+            _ => statement,
+        };
         let Some(statement) = filter.adapt(statement) else {
             continue;
         };
@@ -105,7 +112,13 @@ pub(super) async fn restore_from(
                 plain_tables = list_plain_tables(session).await?;
             }
 
-            let statement = with_freeze(statement, &plain_tables);
+            // A dump has an empty COPY for a table of an extension, such as `spatial_ref_sys`, which the application
+            // may not write.
+            let Some(first_chunk) = reader.data().await? else {
+                continue;
+            };
+
+            let statement = with_options(&statement, &plain_tables, reader.encoding.as_deref());
             let mut rows = pin!(
                 session
                     .client()
@@ -113,6 +126,7 @@ pub(super) async fn restore_from(
                     .await
                     .map_err(failed)?
             );
+            rows.send(Cursor::new(first_chunk)).await.map_err(failed)?;
             while let Some(chunk) = reader.data().await? {
                 rows.send(Cursor::new(chunk)).await.map_err(failed)?;
             }
@@ -156,17 +170,34 @@ async fn list_plain_tables(session: &Session) -> Result<BTreeSet<String>, Postgr
     Ok(names.into_iter().collect())
 }
 
-/// Adds the option `FREEZE` to a `COPY` statement whose table is not partitioned. Without that option, the first reader
-/// and the first vacuum would write every page again.
-fn with_freeze(copy: String, plain_tables: &BTreeSet<String>) -> String {
+/// Converts a statement in which each character stands for one byte of `encoding`. The server converts it, so that names
+/// and rows get the same mapping.
+async fn to_utf8(
+    session: &Session,
+    statement: &str,
+    encoding: &str,
+) -> Result<String, tokio_postgres::Error> {
+    let convert = "SELECT pg_catalog.convert_from(pg_catalog.convert_to($1, 'LATIN1'), $2)";
+    session
+        .client()
+        .query_one(convert, &[&statement, &encoding])
+        .await?
+        .try_get(0)
+}
+
+/// Adds to a `COPY` statement the encoding of its rows and, unless the table is partitioned, the option `FREEZE`. Without
+/// `FREEZE`, the first reader and the first vacuum would write every page again.
+fn with_options(copy: &str, plain_tables: &BTreeSet<String>, encoding: Option<&str>) -> String {
     let target = copy
         .strip_prefix("COPY ")
         .and_then(|rest| rest.split_once(" ("));
-    if target.is_some_and(|(table, _)| plain_tables.contains(table)) {
-        format!("{} (FREEZE)", copy.trim_end_matches(';'))
-    } else {
-        copy
-    }
+    let may_freeze = target.is_some_and(|(table, _)| plain_tables.contains(table));
+
+    format!(
+        "{} (FREEZE {may_freeze}, ENCODING '{}')",
+        copy.trim_end_matches(';'),
+        encoding.unwrap_or("UTF8")
+    )
 }
 
 /// Wraps a statement of a dump in a `DO` block, so that PostgreSQL itself rejects a statement that would end the
@@ -194,7 +225,7 @@ fn statement_error(line: u64, source: tokio_postgres::Error) -> PostgresError {
         .take(ERROR_CHARACTERS_MAX)
         .collect();
     let remedy = if message.contains("extension") {
-        "; only PostgreSQL's trusted extensions are available, so drop it from the source"
+        "; an application can create only trusted extensions, and the extensions in its zone's `database_extensions`"
     } else if *error.code() == SqlState::UNDEFINED_OBJECT && message.starts_with("role ") {
         "; declare it in `database.roles`"
     } else {
@@ -278,13 +309,13 @@ impl Dump<'_> {
         replace: bool,
     ) -> Result<Vec<String>, PostgresError> {
         // The application may rely on a declared extension that the dump lacks.
-        let list = "SELECT format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA public CASCADE;', extname) FROM pg_extension
-            WHERE extnamespace = to_regnamespace('public')";
+        let list = format!("SELECT format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA public CASCADE;', extname) FROM pg_extension
+            WHERE extnamespace = to_regnamespace('public') AND extname = ANY (string_to_array('{}', ' '))", TRUSTED.join(" "));
         let extensions: Vec<String> = self
             .replica
             .session()
             .await?
-            .column("list the extensions", list)
+            .column("list the extensions", &list)
             .await?;
 
         let session = self.begin_replacement(replace).await?;

@@ -13,7 +13,25 @@ pub(super) const TRAILER: &str = "-- PostgreSQL database dump complete";
 pub(super) const END_OF_DATA: &[u8] = b"\\.\n";
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const STATEMENT_BYTES_MAX: usize = 16 << 20;
-const ENCODINGS: [&str; 2] = ["'UTF8';", "'SQL_ASCII';"];
+const SET_ENCODING: &str = "SET client_encoding = '";
+/// The encodings that need no conversion. `SQL_ASCII` declares no encoding, so the text must already be UTF-8.
+const UNCONVERTED_ENCODINGS: [&str; 2] = ["UTF8", "SQL_ASCII"];
+/// The beginnings of the names of the encodings that the server converts. In these encodings, no byte of a multibyte
+/// character looks like a quote, a parenthesis or a semicolon, so statements can be split before their conversion.
+const CONVERTED_ENCODINGS: [&str; 10] = [
+    "BIG5",
+    "EUC_",
+    "GB18030",
+    "GBK",
+    "ISO_8859_",
+    "KOI8",
+    "LATIN",
+    "SJIS",
+    "UHC",
+    "WIN",
+];
+/// The most extensions that [`check`] returns.
+const EXTENSIONS_MAX: usize = 100;
 
 /// Why a file is not a usable plain dump.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +64,36 @@ pub enum DumpError {
 /// Whether the statement is a `COPY ... FROM stdin`, which is followed by rows of data in the dump.
 pub(super) fn is_copy(statement: &str) -> bool {
     statement.starts_with("COPY ") && statement.ends_with(" FROM stdin;")
+}
+
+/// Validates the encoding that a dump declares in `line`. Returns `None` if the dump needs no conversion.
+fn encoding_to_convert(name: &str, line: u64) -> Result<Option<String>, DumpError> {
+    if UNCONVERTED_ENCODINGS.contains(&name) {
+        return Ok(None);
+    }
+
+    let is_word = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_word
+        && CONVERTED_ENCODINGS
+            .iter()
+            .any(|start| name.starts_with(start))
+    {
+        Ok(Some(name.to_owned()))
+    } else {
+        Err(DumpError::Encoding { line })
+    }
+}
+
+/// The name of the extension that a dump's statement creates; `None` for any other statement.
+fn created_extension(statement: &str) -> Option<&str> {
+    let rest = statement.strip_prefix("CREATE EXTENSION ")?;
+    let name = rest
+        .trim_start_matches("IF NOT EXISTS ")
+        .split([' ', ';'])
+        .next()?;
+    Some(name.trim_matches('"'))
 }
 
 /// Scans the lines of one SQL statement of a dump, and tracks quotes and parentheses to find the line that ends the
@@ -121,6 +169,9 @@ pub(super) struct DumpReader {
     input: BufReader<Box<dyn AsyncRead + Send + Sync + Unpin>>,
     /// The number of lines that have been read.
     pub(super) line: u64,
+    /// The encoding that the dump has declared, if it needs a conversion. Each character of a statement then stands for
+    /// one byte, and the caller must convert statements and rows.
+    pub(super) encoding: Option<String>,
     is_in_data: bool,
     is_at_line_start: bool,
 }
@@ -134,6 +185,7 @@ impl DumpReader {
         Self {
             input: BufReader::with_capacity(CHUNK_BYTES, input),
             line: 0,
+            encoding: None,
             is_in_data: false,
             is_at_line_start: true,
         }
@@ -171,7 +223,11 @@ impl DumpReader {
             if statement.len() + bytes.len() >= STATEMENT_BYTES_MAX {
                 return Err(DumpError::TooLong { line });
             }
-            let text = String::from_utf8(bytes).map_err(|_| DumpError::Encoding { line })?;
+            let text = if self.encoding.is_some() {
+                bytes.into_iter().map(char::from).collect()
+            } else {
+                String::from_utf8(bytes).map_err(|_| DumpError::Encoding { line })?
+            };
 
             if statement.is_empty() {
                 let text = text.trim();
@@ -188,10 +244,14 @@ impl DumpReader {
                 if text.starts_with('\\') {
                     return Err(DumpError::PsqlCommand { line });
                 }
-                if text
-                    .strip_prefix("SET client_encoding = ")
-                    .is_some_and(|name| !ENCODINGS.contains(&name))
-                {
+                if let Some(name) = text.strip_prefix(SET_ENCODING) {
+                    self.encoding = encoding_to_convert(name.trim_end_matches("';"), line)?;
+                    // The loading session keeps UTF-8.
+                    if self.encoding.is_some() {
+                        continue;
+                    }
+                }
+                if text.starts_with("SET client_encoding ") && !text.starts_with(SET_ENCODING) {
                     return Err(DumpError::Encoding { line });
                 }
             }
@@ -251,11 +311,17 @@ impl DumpReader {
     }
 }
 
-/// Fails unless the file is a complete plain dump of one database in UTF-8. It runs no SQL.
-pub async fn check(path: &Path) -> Result<(), DumpError> {
+/// Fails unless the file is a complete plain dump of one database. Returns the extensions that the dump creates. It runs
+/// no SQL.
+pub async fn check(path: &Path) -> Result<Vec<String>, DumpError> {
     let mut reader = DumpReader::open(path).await?;
-    while reader.statement().await?.is_some() {}
-    Ok(())
+    let mut extensions = Vec::new();
+    while let Some(statement) = reader.statement().await? {
+        extensions.extend(created_extension(&statement).map(str::to_owned));
+        extensions.truncate(EXTENSIONS_MAX);
+    }
+
+    Ok(extensions)
 }
 
 #[cfg(test)]

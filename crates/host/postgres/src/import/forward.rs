@@ -58,7 +58,7 @@ async fn source_settings(remote: &Session) -> Result<(String, Option<String>), P
     Ok((statements.concat(), warning))
 }
 
-/// Describes what the source database needs and the unit lacks: a newer major version, extensions, or roles that row
+/// Describes what the source database needs and the unit lacks: a newer major version, or roles that row
 /// security policies name.
 async fn missing_features(remote: &Session, local: &Session) -> Result<Vec<String>, PostgresError> {
     let mut missing = Vec::new();
@@ -69,24 +69,16 @@ async fn missing_features(remote: &Session, local: &Session) -> Result<Vec<Strin
         ));
     }
 
-    for (needed, available, kind, problem) in [
-        (
-            "SELECT extname FROM pg_extension WHERE extname <> 'pg_stat_statements'",
-            "SELECT name FROM pg_available_extension_versions WHERE trusted OR NOT superuser",
-            "extension",
-            "is not available to applications (drop it)",
-        ),
-        (
-            "SELECT rolname FROM pg_roles WHERE oid IN (SELECT unnest(polroles) FROM pg_policy)",
-            "SELECT rolname FROM pg_roles",
-            "role",
-            "has a policy (declare it in `database.roles`)",
-        ),
-    ] {
-        let needed: Vec<String> = remote.column("examine the source", needed).await?;
-        let available: Vec<String> = local.column("examine the unit", available).await?;
-        let lacking = needed.iter().filter(|name| !available.contains(name));
-        missing.extend(lacking.map(|name| format!("the {kind} {name} {problem}")));
+    let needed =
+        "SELECT rolname FROM pg_roles WHERE oid IN (SELECT unnest(polroles) FROM pg_policy)";
+    let needed: Vec<String> = remote.column("examine the source", needed).await?;
+    let available: Vec<String> = local
+        .column("examine the unit", "SELECT rolname FROM pg_roles")
+        .await?;
+    for name in needed.iter().filter(|name| !available.contains(name)) {
+        missing.push(format!(
+            "the role {name} has a policy (declare it in `database.roles`)"
+        ));
     }
 
     Ok(missing)
@@ -144,6 +136,7 @@ impl Import<'_> {
         );
         let mut obstacles: Vec<String> = remote.column("examine the source", checks).await?;
         obstacles.extend(missing_features(&remote, &local).await?);
+        obstacles.extend(replica.extension_obstacles(&remote, &local).await?);
         obstacles.extend(blocking_transactions(&remote).await?);
 
         // This check reads the catalogs in a way that only the supported versions allow.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::LogicalReplication;
 use super::inventory::{Privileges, comparison_token, schema_differences};
 use super::publisher::check_published;
+use super::unvalidated_checks::are_postponed;
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::sql::Session;
@@ -98,6 +99,10 @@ impl DivergenceMonitor {
             .connect_publisher(&replication.publisher()?)
             .await?;
         let subscriber = replica.maintenance_session().await?;
+        if are_postponed(&subscriber).await? {
+            return Ok(ReplicationState::Copying);
+        }
+
         self.state(&publisher, &subscriber, Privileges::Compared)
             .await
     }

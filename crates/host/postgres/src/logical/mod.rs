@@ -27,10 +27,11 @@ pub(crate) mod divergence;
 pub(crate) mod dump;
 pub(crate) mod inventory;
 pub(crate) mod preflight;
-mod privileges;
+pub(crate) mod privileges;
 pub(crate) mod publisher;
 pub(crate) mod stream;
 pub(crate) mod subscriber;
+mod unvalidated_checks;
 pub(crate) mod views;
 
 use crate::replica::Replica;

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use super::catalog_queries::CatalogQueries;
-use super::stream::SETUP_TIMEOUT;
+use super::stream::{IS_EXTENSION_RELATION, SETUP_TIMEOUT};
 use crate::error::PostgresError;
 use crate::sql::{Session, field, flag};
 
@@ -37,6 +37,32 @@ fn abridge(mut findings: Vec<String>) -> Vec<String> {
     findings
 }
 
+/// Describes each table of an extension that has rows which the extension's script has not inserted, such as a custom
+/// coordinate system in `spatial_ref_sys`. A copy runs the script again, and would lack these rows.
+pub(super) async fn added_extension_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
+    // An extension declares the condition for such rows (PostgreSQL manual, "Extension Configuration Tables").
+    let list = format!(
+        "SELECT format('SELECT %L FROM %1$s %s LIMIT 1;', c.oid::regclass,
+            (SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)))
+         FROM pg_class AS c WHERE relkind = 'r' AND {IS_EXTENSION_RELATION}"
+    );
+    let queries: Vec<String> = session.column("list the tables", &list).await?;
+    if queries.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let tables: Vec<String> = session
+        .column("check the schema", &queries.concat())
+        .await?;
+    let describe = |table: &String| {
+        let table = table.replace(char::is_control, " ");
+        format!(
+            "{table} belongs to an extension, and has added rows that cannot be copied (delete them)"
+        )
+    };
+    Ok(tables.iter().map(describe).collect())
+}
+
 /// Checks that logical replication can copy the database, and returns notes on the objects that the copy will alter.
 /// Changes nothing.
 ///
@@ -49,7 +75,7 @@ pub(crate) async fn check_replicable(session: &Session) -> Result<Vec<String>, P
         .rows_within(SETUP_TIMEOUT, "check the schema", &sql)
         .await?;
 
-    let mut obstacles = Vec::new();
+    let mut obstacles = added_extension_rows(session).await?;
     let mut notes = Vec::new();
     for row in &rows {
         // The application chooses the names, and they are shown in terminals.

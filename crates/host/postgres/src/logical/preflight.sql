@@ -22,13 +22,20 @@ obstacles (description) AS (
     UNION ALL SELECT format('schema %I has a name that the platform reserves (rename it)', nspname) FROM pg_namespace
     WHERE nspname ~ '^dujiang_altered_' AND nspowner NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)
     UNION ALL SELECT 'the database has large objects (store them as bytea)' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
-    UNION ALL SELECT format('%s is unlogged (use SET LOGGED)', oid::regclass) FROM tables WHERE relpersistence = 'u'
+    -- A partitioned table is published as a whole. A cutover truncates unlogged tables, which must have no other effect (32 is TRUNCATE).
+    UNION ALL SELECT format('%s is unlogged, and is partitioned, is a partition or has a TRUNCATE trigger (use SET LOGGED)', oid::regclass)
+    FROM relations WHERE relpersistence = 'u' AND relkind IN ('r', 'p')
+        AND (relkind = 'p' OR relispartition OR oid IN (SELECT tgrelid FROM pg_trigger WHERE tgtype & 32 <> 0))
     UNION ALL SELECT format('the owner of %s lacks SELECT or INSERT on it (grant them)', oid::regclass) FROM tables
     WHERE oid = root AND NOT (has_table_privilege(relowner, oid, 'SELECT') AND has_table_privilege(relowner, oid, 'INSERT'))
-    -- A subscriber checks every row.
+    -- A subscriber checks every row. A table's check constraint is therefore added after the copy (unvalidated_checks.rs), unless
+    -- a child table has its own version of the constraint.
     UNION ALL SELECT format('constraint %s is not valid (use VALIDATE CONSTRAINT)', identity)
-    FROM pg_constraint, pg_identify_object(tableoid, oid, 0)
+    FROM pg_constraint AS own, pg_identify_object(tableoid, oid, 0)
     WHERE NOT convalidated AND contype IN ('c', 'n') AND (conrelid IN (SELECT oid FROM tables) OR (tableoid, oid) IN (TABLE objects))
+        AND (contype = 'n' OR conrelid = 0 OR EXISTS (
+            SELECT FROM pg_inherits JOIN pg_constraint AS child ON (child.conrelid, child.conname) = (inhrelid, own.conname)
+            WHERE inhparent = own.conrelid AND (child.convalidated OR child.conislocal OR child.coninhcount > 1)))
     UNION ALL SELECT format('%s has no primary key, and type %s of its column %I has no equality operator (add a key)',
         relation::regclass, type::regtype, attname)
     FROM compared_types JOIN pg_type ON oid = type
@@ -41,8 +48,12 @@ obstacles (description) AS (
 ),
 notes (description) AS (
     SELECT format('%s has no key to replicate by, and gets REPLICA IDENTITY FULL', oid::regclass) FROM identities WHERE needs_full AND NOT is_full
+    UNION ALL SELECT format('%s is unlogged, and is created empty (keep its rows with SET LOGGED)', oid::regclass) FROM relations
+    WHERE relkind = 'r' AND relpersistence = 'u'
     UNION ALL SELECT format('materialized view %s is refreshed, not copied', oid::regclass) FROM relations WHERE relkind = 'm' AND relispopulated
     UNION ALL SELECT format('the invalid index %s is omitted', oid::regclass) FROM pg_index JOIN pg_class ON oid = indexrelid
     WHERE NOT indisvalid AND relkind = 'i'
 )
-SELECT true, description FROM obstacles UNION ALL SELECT false, description FROM notes ORDER BY 2
+-- Only the first findings are shown, so the notes about lost rows come first.
+SELECT * FROM (SELECT true, description FROM obstacles UNION ALL SELECT false, description FROM notes) AS findings
+ORDER BY description NOT LIKE '% is unlogged, %', description

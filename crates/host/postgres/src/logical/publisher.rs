@@ -4,9 +4,12 @@ use dujiang_types::validation::join;
 use tokio::time::{Instant, sleep};
 
 use super::LogicalReplication;
-use super::preflight::{check_replicable, set_full_identity, tables_without_identity};
+use super::preflight::{
+    added_extension_rows, check_replicable, set_full_identity, tables_without_identity,
+};
 use super::stream::{NAME, SETUP_TIMEOUT, TRUNCATED_PARTITIONS, Table, relations_sql, tables};
 use crate::error::PostgresError;
+use crate::feed::lineage as feeds;
 use crate::lifecycle::POLL;
 use crate::sql::{STATEMENT_TIMEOUT, Session};
 
@@ -102,6 +105,9 @@ async fn check_no_large_objects(session: &Session) -> Result<(), PostgresError> 
 /// Fails with [`PostgresError::Diverged`] if a table or a large object was created, or a partition truncated, after the publication.
 pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresError> {
     check_no_large_objects(session).await?;
+    if let Some(obstacle) = added_extension_rows(session).await?.pop() {
+        return Err(PostgresError::Diverged(obstacle));
+    }
 
     let truncated: Vec<String> = session
         .column("find truncated partitions", TRUNCATED_PARTITIONS)
@@ -113,7 +119,7 @@ pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresErr
     }
 
     let sql = format!(
-        "SELECT c.oid::regclass FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition AND c.oid NOT IN (
+        "SELECT c.oid::regclass FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND c.oid NOT IN (
             SELECT prrelid FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}')",
         relations_sql()
     );
@@ -141,6 +147,7 @@ impl LogicalReplication<'_> {
     pub async fn publish(self) -> Result<(), PostgresError> {
         let session = self.replica.new_session().await?;
         Box::pin(publish(&session)).await?;
+        feeds::publish(&session, NAME).await?;
         drop_slots(&session).await
     }
 

@@ -35,10 +35,16 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 /// may remain on the subscriber.
 pub(crate) const TRUNCATED_PARTITIONS: &str = include_str!("truncated.sql");
 
-/// An SQL `FROM` item with the rows of `pg_class` (as `c`) for the relations in the application's schemas.
+/// SQL condition: an extension's script has created the relation `c`, such as `spatial_ref_sys`. The owner matters,
+/// because an application can add its own table to an extension.
+pub(crate) const IS_EXTENSION_RELATION: &str = "EXISTS (
+    SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_roles ON pg_roles.oid = c.relowner AND rolsuper
+    WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))";
+
+/// An SQL `FROM` item with the rows of `pg_class` (as `c`) for the application's relations.
 pub(crate) fn relations_sql() -> String {
     format!(
-        "pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace AND {IS_APPLICATION_SCHEMA}"
+        "pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace AND {IS_APPLICATION_SCHEMA} AND NOT {IS_EXTENSION_RELATION}"
     )
 }
 
@@ -62,10 +68,10 @@ impl Table {
 }
 
 /// Lists the application's tables in the database of `session`, sorted by name. A partitioned table is listed without
-/// its partitions.
+/// its partitions. Unlogged tables are left out, because logical replication cannot publish them.
 pub(crate) async fn tables(session: &Session) -> Result<Vec<Table>, PostgresError> {
     let sql = format!(
-        "SELECT c.oid::regclass::text, relkind = 'p', ({}) FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
+        "SELECT c.oid::regclass::text, relkind = 'p', ({}) FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' ORDER BY 1",
         include_str!("row_hash.sql"),
         relations_sql()
     );

@@ -9,7 +9,6 @@ use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 use dujiang_types::hooks::SplitHooks;
-use dujiang_types::validation::join;
 use dujiang_types::{SlotRange, tolerant};
 use tokio::time::{Instant, sleep};
 
@@ -20,8 +19,10 @@ use super::inventory::Privileges;
 use super::privileges::copy_privileges;
 use super::publisher::{drop_slots, unpublish};
 use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker};
+use super::unvalidated_checks;
 use crate::config::conninfo;
 use crate::error::{PostgresError, file_error};
+use crate::feed::lineage as feeds;
 use crate::installation::Invocation;
 use crate::options::compare_locales;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
@@ -131,13 +132,12 @@ impl LogicalReplication<'_> {
         self.end().await?;
 
         let app = identifier(self.replica.settings.application.as_str());
-        let clear = format!(
-            "{roles} DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
-            self.replica.read_only_privileges_sql()
-        );
+        let clear = roles + &self.replica.drop_objects_sql();
         local
             .rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear)
             .await?;
+
+        Box::pin(feeds::prepare_subscriber(&remote, &local)).await?;
 
         // A dump assumes that this schema exists.
         let has_public = "SELECT FROM pg_namespace WHERE nspname = 'public'";
@@ -153,6 +153,7 @@ impl LogicalReplication<'_> {
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
         copy_privileges(&remote, &local).await?;
+        unvalidated_checks::postpone(&self.replica.maintenance_session().await?).await?;
 
         let connection = self.publisher_conninfo(publisher)?;
         subscribe(&local, &connection, NAME, Start::Copy).await?;
@@ -173,25 +174,9 @@ impl LogicalReplication<'_> {
         local: &Session,
         remote: &Session,
     ) -> Result<String, PostgresError> {
-        let extensions: Vec<String> = remote
-            .column(
-                "list the extensions",
-                "SELECT extname FROM pg_extension WHERE extname <> 'pg_stat_statements'",
-            )
-            .await?;
-
-        let available: Vec<String> = local
-            .column(
-                "list the extensions",
-                "SELECT name FROM pg_available_extensions",
-            )
-            .await?;
-        let missing = join(extensions.iter().filter(|name| !available.contains(name)));
-
-        if !missing.is_empty() {
-            return Err(PostgresError::Missing(format!(
-                "the extension {missing} is not installed for this version of PostgreSQL"
-            )));
+        let obstacles = self.replica.extension_obstacles(remote, local).await?;
+        if !obstacles.is_empty() {
+            return Err(PostgresError::Missing(obstacles.join("; ")));
         }
 
         let major = major_version(remote).await?;
@@ -319,6 +304,11 @@ impl LogicalReplication<'_> {
             let row = session.row("read the copy's progress", sql).await?;
             let ready = field(&row, 0).unwrap_or_default();
             let tables = field(&row, 1).unwrap_or(u64::MAX);
+            if ready == tables && unvalidated_checks::are_postponed(&session).await? {
+                let remote = self.connect_publisher(&self.publisher()?).await?;
+                let local = self.replica.maintenance_session().await?;
+                Box::pin(unvalidated_checks::add(&remote, &local)).await?;
+            }
             if ready == tables || Instant::now() >= deadline {
                 return Ok(CopyProgress { ready, tables });
             }
@@ -373,7 +363,8 @@ impl LogicalReplication<'_> {
         split: Option<(&[Vec<SlotRange>; 2], Option<&SplitHooks>)>,
     ) -> Result<(), PostgresError> {
         let remote = self.connect_publisher(publisher).await?;
-        Box::pin(self.take_over_from(&remote, Privileges::Compared, token, split)).await
+        Box::pin(self.take_over_from(&remote, Privileges::Compared, token, split)).await?;
+        Box::pin(feeds::take_over(&remote, self.replica)).await
     }
 
     /// Runs the subscriber's cutover like [`Self::take_over`], but through the open session `remote`, so that the
@@ -401,6 +392,7 @@ impl LogicalReplication<'_> {
 
             local.rows("begin the cutover", "BEGIN").await?;
             copy_sequences(remote, &local).await?;
+            empty_unlogged_tables(&local).await?;
             if let Some((slots, hooks)) = split {
                 self.replica.prepare_new_unit(&local, hooks, slots).await?;
             }
@@ -425,6 +417,22 @@ impl LogicalReplication<'_> {
             .await
             .map(drop)
     }
+}
+
+/// Empties the unlogged tables, as any promotion does. After the rollback of an upgrade, these tables would otherwise have
+/// the outdated rows from before the upgrade.
+async fn empty_unlogged_tables(session: &Session) -> Result<(), PostgresError> {
+    let list = format!(
+        "SELECT 'TRUNCATE ' || string_agg('ONLY ' || c.oid::regclass, ', ') FROM {}
+         WHERE relkind = 'r' AND relpersistence = 'u' HAVING sum(pg_relation_size(c.oid)) > 0",
+        relations_sql()
+    );
+    let statements: Vec<String> = session.column("list the unlogged tables", &list).await?;
+    if let Some(truncate) = statements.first() {
+        session.rows("empty the unlogged tables", truncate).await?;
+    }
+
+    Ok(())
 }
 
 /// Gives the sequences of one database the state that they have in another. Neither server runs SQL that the other has written.

@@ -23,6 +23,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::drift::{run, sqlstate, wait_until};
+use crate::extensions::{BRANCHES, primary_with_extension};
 use crate::fixtures::{Renewal, TTL_LONG_MS, node_with, promote, send};
 use crate::logical::assert_holds;
 use crate::support::{Node, set, settings, temp_dir, wait_for};
@@ -691,4 +692,71 @@ async fn transactions_that_block_an_import_are_named() {
             .unwrap(),
         None
     );
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn imports_convert_encodings_and_create_allowed_extensions() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let (node, _lease) = Box::pin(primary_with_extension(dir.path(), "a")).await;
+    let replica = &node.replica;
+    let admin = node.connect_as("dujiang").await.unwrap();
+
+    // In GBK, the second byte of 淺 is a backslash.
+    let source = server.connect("postgres", "copy").await.unwrap();
+    run(&source, &[BRANCHES, "CREATE TABLE 客户 (姓名 text)"]).await;
+    for (encoding, name) in [("GBK", "淺n"), ("EUC_CN", "张三"), ("GB18030", "𠮷")] {
+        run(
+            &source,
+            &[&format!(
+                "TRUNCATE 客户; INSERT INTO 客户 VALUES ('{name}')"
+            )],
+        )
+        .await;
+        server.output("pg_dump", &format!("-E {encoding} -f dump.sql copy"));
+
+        let file = server.dir.join("dump.sql");
+        assert_eq!(
+            dujiang_postgres::dump::check(&file).await.unwrap(),
+            ["cube", "earthdistance"]
+        );
+        Box::pin(Dump::new(replica).load(&file, encoding, true))
+            .await
+            .unwrap();
+        assert_holds(&admin, &format!("姓名 = '{name}' FROM public.客户")).await;
+    }
+
+    let import = import_from(server.address, None, replica);
+    let source = server.connect("postgres", "shop").await.unwrap();
+    run(&source, &[BRANCHES]).await;
+    for (change, undo, expected) in [
+        (
+            "CREATE EXTENSION bloom",
+            "DROP EXTENSION bloom",
+            "bloom is not allowed in this zone",
+        ),
+        (
+            "ALTER EXTENSION cube ADD TABLE branches",
+            "ALTER EXTENSION cube DROP TABLE branches",
+            "public.branches belongs to an extension",
+        ),
+    ] {
+        run(&source, &[change]).await;
+        assert_fails(
+            Box::pin(Import::check(replica, &import.source, true)).await,
+            expected,
+        );
+        run(&source, &[undo]).await;
+    }
+
+    run(&admin, &[CLOSE_FENCE]).await;
+    let steps = Import::new(replica, &import);
+    Box::pin(steps.copy(true)).await.unwrap();
+    Box::pin(steps.compare()).await.unwrap();
+    assert_holds(
+        &admin,
+        "id = -1 AND NOT EXISTS (TABLE public.leases) FROM public.branches",
+    )
+    .await;
 }

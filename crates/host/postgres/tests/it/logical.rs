@@ -39,10 +39,13 @@ const OBSTACLES: &[(&str, &str)] = &[
         "CREATE TABLE d (n int GENERATED ALWAYS AS (1) STORED)",
         "public.d includes the generated column n",
     ),
-    ("CREATE UNLOGGED TABLE e ()", "public.e is unlogged"),
     (
-        "ALTER TABLE e ADD CONSTRAINT f CHECK (false) NOT VALID",
-        "constraint f on public.e is not valid",
+        "CREATE TABLE e (n int) PARTITION BY LIST (n); CREATE UNLOGGED TABLE e1 PARTITION OF e DEFAULT",
+        "public.e1 is unlogged",
+    ),
+    (
+        "CREATE DOMAIN code AS int; ALTER DOMAIN code ADD CONSTRAINT f CHECK (false) NOT VALID",
+        "constraint f on public.code is not valid",
     ),
     ("REVOKE INSERT ON e FROM app", "the owner of public.e lacks"),
     ("CREATE PUBLICATION g", "publication g cannot be copied"),

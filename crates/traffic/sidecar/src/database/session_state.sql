@@ -13,7 +13,8 @@ SELECT 'required', pg_catalog.format('SELECT pg_catalog.set_config(%L, %L, false
 FROM (
     SELECT name FROM pg_catalog.pg_settings
         WHERE source = 'session' AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
-    UNION ALL SELECT * FROM dujiang.custom_settings()
+    -- The parameters of these modules look like custom settings until the server restarts. Only a superuser could set them afterwards.
+    UNION ALL SELECT name FROM dujiang.custom_settings() AS name WHERE name NOT IN ('auto_explain.log_min_duration', 'pgaudit.log')
     UNION ALL SELECT 'role'
 ) AS settings;
 

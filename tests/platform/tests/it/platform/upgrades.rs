@@ -163,7 +163,7 @@ async fn upgrades_major_version_and_rolls_back() {
     assert!(
         failure(&cluster, UPGRADE)
             .await
-            .contains("the extension old_snapshot is not installed")
+            .contains("the extension old_snapshot is not available")
     );
     dba.batch_execute("DROP EXTENSION old_snapshot")
         .await

@@ -107,7 +107,7 @@ pub(super) fn import(
     let script = converted.as_ref().map_or(file, NamedTempFile::path);
 
     // The host also checks this, but only after an approval and the upload.
-    context.block_on(async {
+    let extensions = context.block_on(async {
         dujiang_postgres::dump::check(script)
             .await
             .map_err(Failure::file("import", file))
@@ -117,6 +117,7 @@ pub(super) fn import(
         database: unit.clone(),
         sha256: sha256_of_file(script).map_err(Failure::failed)?,
         replace,
+        extensions,
     });
     dumps::upload(
         &spec,

@@ -146,6 +146,17 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
         for damage in series.map(Series::damage).unwrap_or_default() {
             output::line(format_args!("{unit}: {damage}"))?;
         }
+
+        let path = paths
+            .get(unit.as_str())
+            .map_or(unit.as_str(), String::as_str);
+        for (dc, report) in &view.replicas {
+            for extension in &report.missing_extensions {
+                output::line(format_args!(
+                    "{path}: the host in {dc} lacks the package of the extension {extension}"
+                ))?;
+            }
+        }
     }
 
     let mut errors = all
