@@ -32,7 +32,12 @@ def parse(arguments):
     parser.add_argument("--samples", type=positive, default=SAMPLES_MIN, help="of each side (default: %(default)s, the fewest that decide)")
     parser.add_argument("--accounts", type=positive, help="on each side, instead of the benchmark's own number")
     parser.add_argument("--seconds", type=positive, help="of a sample under load, instead of the benchmark's own duration")
-    return parser.parse_args(arguments)
+    parser.add_argument("--units", type=positive, help="of many-units, instead of 32")
+
+    options = parser.parse_args(arguments)
+    if options.units and not BENCHMARKS[options.name].size.units:
+        parser.error(f"{options.name} has a fixed number of units")
+    return options
 
 
 def positive(text):
@@ -60,12 +65,13 @@ def main(arguments):
 
 def run(options):
     benchmark = BENCHMARKS[options.name]
-    size = dataclasses.replace(
-        benchmark.size, accounts=options.accounts or benchmark.size.accounts, seconds=options.seconds or benchmark.size.seconds
-    )
+    overrides = {name: value for name in ("accounts", "seconds", "units") if (value := getattr(options, name))}
+    size = dataclasses.replace(benchmark.size, **overrides)
     comparison = harness.measure(benchmark, size, options.samples)
 
-    print(benchmark.measures, comparison.ours.note(), comparison.peer.note(), sep="\n")
+    print(benchmark.measures)
+    for name, text in comparison.byte_measurements().items():
+        print(f"{name}: {text}")
     print("Ratio {ratio} ({spread}), target {target}: {verdict}".format(target=benchmark.target, **comparison.measurements()))
     if RESULT in os.environ:
         pathlib.Path(os.environ[RESULT]).write_text(json.dumps(comparison.report()))

@@ -78,6 +78,10 @@ class Series:
         """CPU seconds by kind of process."""
         return self._per_operation(sample.cpu_s for sample in self.samples)
 
+    def bytes_per_operation(self):
+        """Written bytes by name."""
+        return self._per_operation(sample.written_bytes for sample in self.samples)
+
     def _per_operation(self, amounts):
         totals = Counter()
         for amount in amounts:
@@ -89,7 +93,7 @@ class Series:
     def note(self):
         """One line with every sample, so that the record explains the published numbers."""
         cpu = ", ".join(f"{kind} {duration(seconds)}" for kind, seconds in self.cpu_s_per_operation().items() if seconds > 0)
-        written = self._per_operation(sample.written_bytes for sample in self.samples)
+        written = self.bytes_per_operation()
         other_cores = statistics.median(sample.other_cores for sample in self.samples)
         sentences = [
             f"{self.name}, with {self.data}: {' / '.join(number(sample.value) for sample in self.samples)}",
@@ -107,6 +111,10 @@ class Comparison:
     ours: Series
     peer: Series
     target: Target
+    # The most bytes that Dujiang may write per operation, by name.
+    bytes_max: dict = field(default_factory=dict)
+    # The results of the operations that followed the rounds.
+    notes: list = field(default_factory=list)
 
     def ratios(self):
         """One ratio per round. The two samples of a round are adjacent in time, so a slow period of the machine affects both."""
@@ -136,13 +144,23 @@ class Comparison:
             "verdict_zh": CHINESE_VERDICTS[self.verdict()],
             "cpu": "; ".join(duration(sum(side.cpu_s_per_operation().values())) for side in sides),
             "data": "; ".join(side.data for side in sides),
+            **self.byte_measurements(),
         }
+
+    def byte_measurements(self):
+        """For example `wal` and `wal_verdict`. All rounds count together, because only some rounds follow a checkpoint."""
+        written = self.ours.bytes_per_operation()
+        texts = {}
+        for name, limit in self.bytes_max.items():
+            texts[name.lower()] = number(written[name])
+            texts[f"{name.lower()}_verdict"] = MET if written[name] <= limit else MISSED
+        return texts
 
     def report(self):
         """The document for VERIFY_RESULT. Raises ValueError if there are too few samples to publish."""
         if len(self.ratios()) < SAMPLES_MIN:
             raise ValueError(f"a published result needs at least {SAMPLES_MIN} samples of each side")
-        return {"measurements": self.measurements(), "notes": [self.ours.note(), self.peer.note()]}
+        return {"measurements": self.measurements(), "notes": [self.ours.note(), self.peer.note(), *self.notes]}
 
 
 def alternate(rounds, sample_ours, sample_peer):

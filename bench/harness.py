@@ -3,9 +3,9 @@
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
-from .comparison import Comparison, Series, Target, alternate, number
+from .comparison import SAMPLES_MIN, Comparison, Series, Target, alternate, number
 from .cpu import busy_cores
 
 # An idle platform uses about 0.2 cores.
@@ -19,6 +19,10 @@ class Size:
     accounts: int
     # The duration of a sample under load, and the longest wait for a quiet machine before a sample.
     seconds: int = 8
+    # The units of Dujiang's side. 0 if the benchmark does not vary their number.
+    units: int = 0
+    # The samples that the harness will take of each side.
+    rounds: int = SAMPLES_MIN
 
 
 @dataclass(frozen=True)
@@ -30,6 +34,8 @@ class Side:
     data: str
     # Measures once, and returns a `Sample`.
     sample: Callable
+    # Runs further operations after the last round of Dujiang's side, and yields a note for each.
+    afterwards: Callable = tuple
 
 
 @dataclass(frozen=True)
@@ -42,6 +48,8 @@ class Benchmark:
     size: Size
     # Whether a first round is discarded.
     warms_up: bool = True
+    # Further targets: the most bytes per operation, by their name in `Sample.written_bytes`.
+    bytes_max: dict = field(default_factory=dict)
 
 
 def measure(benchmark, size, rounds):
@@ -58,13 +66,23 @@ def measure(benchmark, size, rounds):
         return result
 
     progress("starting both systems")
-    with benchmark.start(size) as (ours, peer):
+    with benchmark.start(replace(size, rounds=rounds)) as (ours, peer):
         if benchmark.warms_up:
             sample(ours, "warm-up")
             sample(peer, "warm-up")
         our_samples, peer_samples = alternate(rounds, lambda: sample(ours, "sample"), lambda: sample(peer, "sample"))
+        series = Series(ours.name, ours.data, our_samples), Series(peer.name, peer.data, peer_samples)
 
-    return Comparison(Series(ours.name, ours.data, our_samples), Series(peer.name, peer.data, peer_samples), benchmark.target)
+        # The log keeps these results even if a later operation fails.
+        for side in series:
+            progress(side.note())
+
+        notes = []
+        for note in ours.afterwards():
+            progress(note)
+            notes.append(note)
+
+    return Comparison(*series, benchmark.target, benchmark.bytes_max, notes)
 
 
 def wait_until_quiet(timeout_s):

@@ -5,11 +5,18 @@ from functools import partial
 from ..comparison import at_least, at_most
 from ..harness import Benchmark, Size
 from ..systems.bank import BULK, SINGLE
-from . import cutovers, java, ledger, services, traffic
+from . import cutovers, java, large_unit, ledger, many_units, services, traffic
+
+# The targets for the bytes that one payment adds to the primaries, and to their WAL.
+PAYMENT_BYTES_MAX = {"Storage": 500, "WAL": 1_500}
 
 BENCHMARKS = {
     "transfers": Benchmark(
-        "Single transfers per second, against pgbench", partial(ledger.transfers, SINGLE), at_least(1.2), Size(100_000)
+        "Single transfers per second, against pgbench",
+        partial(ledger.transfers, SINGLE),
+        at_least(2),
+        Size(100_000),
+        bytes_max=PAYMENT_BYTES_MAX,
     ),
     # Opening the accounts takes minutes, so the samples are short.
     "transfers-million": Benchmark(
@@ -17,9 +24,16 @@ BENCHMARKS = {
         partial(ledger.transfers, SINGLE),
         at_least(1.5),
         Size(1_000_000, seconds=5),
+        bytes_max=PAYMENT_BYTES_MAX,
+    ),
+    "large-unit": Benchmark(
+        "Single transfers per second in one unit whose data is four times its memory, against pgbench",
+        large_unit.start,
+        at_least(1.2),
+        Size(5_000_000, seconds=20),
     ),
     "bulk-transfers": Benchmark(
-        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(3), Size(100_000)
+        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(4), Size(100_000)
     ),
     # A round takes about a minute, and no cache affects the expiry of a lease.
     "failover": Benchmark(
@@ -27,6 +41,13 @@ BENCHMARKS = {
         cutovers.failover,
         at_most(0.25),
         Size(10_000, seconds=3),
+        warms_up=False,
+    ),
+    "many-units": Benchmark(
+        "Longest write gap in seconds among many units after the loss of a data center, against three units",
+        many_units.start,
+        at_most(2),
+        Size(0, units=32),
         warms_up=False,
     ),
     "move-loaded": Benchmark(

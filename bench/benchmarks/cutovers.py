@@ -59,12 +59,7 @@ def loaded_move(size):
 
         # A system carries its load only during its own samples.
         def sample_ours():
-            bank.wait_healthy()
-            target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
-            move = ("move", UNIT, "--to", target)
-            with bank.background_load(our_rate):
-                bank.wait_until_accepted(*move)
-                return sample_write_gap(bank.writer(account), lambda: bank.run(*move), bank.data)
+            return sample_loaded_move(bank, account, our_rate)
 
         def sample_peer():
             patroni.wait_healthy()
@@ -72,6 +67,16 @@ def loaded_move(size):
                 return sample_write_gap(patroni.writer, patroni.switchover, patroni.directory)
 
         yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+
+
+def sample_loaded_move(bank, account, rate):
+    """Moves the unit of `account` to the other data center in Chengdu, while the bank carries `rate` transfers per second."""
+    bank.wait_healthy()
+    target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
+    move = ("move", UNIT, "--to", target)
+    with bank.background_load(rate):
+        bank.wait_until_accepted(*move)
+        return sample_write_gap(bank.writer(account), lambda: print(bank.run(*move), flush=True), bank.data)
 
 
 @contextlib.contextmanager

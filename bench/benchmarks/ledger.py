@@ -15,10 +15,10 @@ CALIBRATION_S = 2
 @contextlib.contextmanager
 def transfers(workload, size):
     with Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
-        yield _sides(bank, peer, workload, size)
+        yield sides(bank, peer, workload, size)
 
 
-def _sides(bank, peer, workload, size):
+def sides(bank, peer, workload, size):
     def sample_peer(clients, seconds):
         return peer.pgbench.sample(TPCB, clients, seconds, [peer.data])
 

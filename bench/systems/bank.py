@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from ..comparison import accounts_in
 from ..cpu import CpuTimer
 from . import bulk_accounts, wait_until
-from .dujiang import Dujiang
+from .dujiang import EXAMPLE_UNITS, PATIENCE, Dujiang
 
 # The load generator's workloads, with the number of connections at which each reaches its peak.
 SINGLE = ("transfers", 510)
@@ -25,6 +25,8 @@ SEEDED_MAX = 100_000
 TEMPLATE_ACCOUNTS = 10_000
 # The pause between two queries that wait for background work, which needs the CPUs.
 BACKGROUND_POLL_S = 1
+# The fewest accounts per second at which the background work that follows the seed may proceed.
+SETTLING_RATE_MIN = 2_000
 # The settings that the peer copies from a unit's primary.
 SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
             "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
@@ -46,10 +48,11 @@ UNAGGREGATED_CHUNKS = "SELECT greatest((SELECT max(entry) FROM entries) - aggreg
 
 
 class Bank(Dujiang):
-    """The platform with `accounts` current accounts, which are spread over its three units."""
+    """The platform with `accounts` current accounts, which are spread over its units."""
 
-    def __init__(self, accounts, environment=None):
-        super().__init__(environment)
+    def __init__(self, accounts, environment=None, units=EXAMPLE_UNITS):
+        super().__init__(environment, units)
+        self._ready_s += accounts // SETTLING_RATE_MIN
         self._accounts = accounts
         # The home of each unit at the start.
         self._homes = {}
@@ -69,7 +72,7 @@ class Bank(Dujiang):
 
         # Finishes the background work that the seed has left.
         self._query("VACUUM ANALYZE")
-        wait_until("the general ledger has summed the seed", lambda: self._query(UNAGGREGATED_CHUNKS) == 0, interval_s=BACKGROUND_POLL_S)
+        wait_until("the general ledger has summed the seed", lambda: self._query(UNAGGREGATED_CHUNKS) == 0, self._ready_s, BACKGROUND_POLL_S)
         self.wait_for_archive()
         self.wait_healthy()
         print(f"settled after {time.monotonic() - started_at:.0f} s", flush=True)
@@ -117,7 +120,7 @@ class Bank(Dujiang):
         positions = {unit: self._query(SWITCH_WAL, [unit]) for unit in self._homes}
         for unit, position in positions.items():
             wait_until(f"the WAL of {unit} is archived and replayed", lambda: self._query(HAS_WAL_SPREAD, [unit], position=position),
-                       interval_s=BACKGROUND_POLL_S)
+                       self._ready_s, BACKGROUND_POLL_S)
 
     def _query(self, sql, units=None, **variables):
         """Runs `sql` as the superuser at the original home of each unit, and returns the sum of the integers that it prints."""
@@ -140,6 +143,18 @@ class Bank(Dujiang):
         text = (self._unit_directory("unit-1") / "conf/postgresql.conf").read_text()
         found = dict(re.findall(r"^(\w+) = '(.*)'$", text, re.MULTILINE))
         return {name: found[name] for name in SETTINGS}
+
+    def database_bytes(self):
+        """The size of all primaries together."""
+        return self._query(DATABASE_BYTES)
+
+    def set_memory(self, unit, memory_mib):
+        """Changes the memory budget of a unit's replicas, and restarts them."""
+        spec = self.units()[unit]["unit"]["spec"] | {"memory_mib": memory_mib}
+        self.run("apply", "--filename", "-", stdin=json.dumps({"kind": "Unit", "metadata": {"name": unit}, "spec": spec}))
+        self.run("db", "restart", unit, *PATIENCE)
+        self.wait_healthy()
+        self._homes[unit] = self.home(unit)
 
     def describe_data(self, unit=None):
         """The seeded accounts and the size of the primaries, of one unit or of all."""

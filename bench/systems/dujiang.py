@@ -16,18 +16,32 @@ import zlib
 
 from .. import ROOT
 from . import READY_S, wait_until
+from .bulk_accounts import SLOTS
 from .probe import BankWriter
 
 PROGRAMS = pathlib.Path(os.environ.get("DUJIANG_BUILT") or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release").resolve()
 EXAMPLE = ROOT / "examples" / "two-regions.yaml"
 # Distinct from the example's 127.0.x, so that a running platform does not interfere.
 NET = "127.92"
+DATA_CENTERS = ("chengdu-1", "chengdu-2", "guiyang-1")
+EXAMPLE_UNITS = 3
+FIRST_PORT = 5401
+# The arguments with which a command waits for an operation on a large unit, or on many units.
+PATIENCE = ("--timeout", "2h")
+# The time that each unit adds to the wait for a healthy platform.
+READY_S_PER_UNIT = 20
 
 
 class Dujiang:
-    """A platform that serves within the context, and is removed afterwards. Its processes get the variables of `environment`."""
+    """A platform that serves within the context, and is removed afterwards. Its processes get the variables of `environment`.
 
-    def __init__(self, environment=None):
+    The bank has `units` units, which run the PostgreSQL release `version`, or else the host's default.
+    """
+
+    def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None):
+        self._unit_count = units
+        self._version = version
+        self._ready_s = max(READY_S, READY_S_PER_UNIT * units)
         self.program = PROGRAMS / "dujiang"
         self._environment = os.environ | (environment or {})
         # The working directory of all commands. A benchmark may keep its own files here.
@@ -51,10 +65,20 @@ class Dujiang:
     def _start(self):
         # Published times are those of the default timing profile.
         example = EXAMPLE.read_text().replace("timing: patient", "timing: fast")
+        if self._unit_count != EXAMPLE_UNITS or self._version:
+            example = with_units(example, self._unit_count, self._version)
         manifest = self.directory / "manifest.yaml"
         manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", example))
-        self.run("up", "--filename", manifest, "--detach")
+
+        started_at = time.monotonic()
+        try:
+            self.run("up", "--filename", manifest, "--detach")
+        except RuntimeError as failed:
+            # Many units may take longer than the command waits. They go on starting.
+            if self._unit_count <= EXAMPLE_UNITS or "not ready" not in str(failed):
+                raise
         self.wait_healthy()
+        print(f"the platform is healthy after {time.monotonic() - started_at:.0f} s", flush=True)
         self._finish_first_backups()
 
     def run(self, *args, check=True, stdin=None, passed_on=()):
@@ -67,8 +91,8 @@ class Dujiang:
 
     def _finish_first_backups(self):
         """Otherwise the first scheduled backups, and the test restore that covers all units, would run during a measurement."""
-        self.run("db", "backup", "--all")
-        self.run("db", "verify", "unit-1")
+        self.run("db", "backup", "--all", *PATIENCE)
+        self.run("db", "verify", "unit-1", *PATIENCE)
 
     def units(self):
         """Units by name, from `dujiang status`."""
@@ -80,7 +104,7 @@ class Dujiang:
 
     def wait_healthy(self):
         """Waits until every unit serves with all its replicas in the sync set."""
-        deadline = time.monotonic() + READY_S
+        deadline = time.monotonic() + self._ready_s
         while True:
             try:
                 missing = [name for name, view in self.units().items() if not _is_healthy(view)]
@@ -89,7 +113,7 @@ class Dujiang:
             except RuntimeError as failed:
                 missing = failed
             if time.monotonic() > deadline:
-                raise TimeoutError(f"not healthy after {READY_S} s: {missing}")
+                raise TimeoutError(f"not healthy after {self._ready_s} s: {missing}")
             time.sleep(0.2)
 
     def wait_until_accepted(self, *request):
@@ -103,7 +127,7 @@ class Dujiang:
                 return False
             return True
 
-        wait_until(f"dujiang {' '.join(request)} is accepted", is_accepted)
+        wait_until(f"dujiang {' '.join(request)} is accepted", is_accepted, self._ready_s)
 
     def kill(self, dc):
         """Powers a data center off: the supervisor kills its processes and does not restart them."""
@@ -134,11 +158,11 @@ class Dujiang:
         ranges = [tuple(map(int, (text.split("-") * 2)[:2])) for text in slots]
         for number in range(1_000_000):
             customer = f"probe-{uuid.uuid4().hex[:8]}-{number}"
-            slot = zlib.crc32(customer.encode()) % 16384
+            slot = zlib.crc32(customer.encode()) % SLOTS
             if any(first <= slot <= last for first, last in ranges):
                 break
-        self._write("PUT", f"/v1/customers/{customer}", {"name": "Probe"})
-        return self._write("POST", f"/v1/customers/{customer}/accounts", {"currency": "CNY"})["account"]
+        self.request("PUT", f"/v1/customers/{customer}", {"name": "Probe"})
+        return self.request("POST", f"/v1/customers/{customer}/accounts", {"currency": "CNY"})["account"]
 
     @functools.cached_property
     def tls(self):
@@ -147,14 +171,16 @@ class Dujiang:
     @functools.cached_property
     def _authorization(self):
         command = [self.program, "app-token", "bank", "--data", self.data, "--subject", "probe", "--ttl", "24h",
-                   "--claim", "principal_type=channel", "--claim", "member=0000", "--oauth-scope", "customers:write,accounts:open,cash:write"]
+                   "--claim", "principal_type=channel", "--claim", "member=0000",
+                   "--oauth-scope", "customers:write,accounts:open,accounts:read,cash:write,business-day:write,ledger:read"]
         return {"Authorization": f"Bearer {subprocess.check_output(command, text=True).strip()}"}
 
-    def _write(self, method, path, body):
+    def request(self, method, path, body=None):
+        """Calls the bank, and returns the decoded response."""
         host, port = self.gateways()[0]
         headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
         url = f"https://{host}:{port}{path}"
-        request = urllib.request.Request(url, json.dumps(body).encode(), headers, method=method)
+        request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
         with urllib.request.urlopen(request, timeout=30, context=self.tls) as response:
             return json.load(response)
 
@@ -163,6 +189,26 @@ class Dujiang:
         gateways = self.gateways(exclude)
         return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account,
                                          self.tls, self._authorization)
+
+
+def with_units(manifest, count, version=None):
+    """Replaces the units of the example by `count` copies of its first unit, with equal shares of the slots and alternating homes."""
+    documents = manifest.split("\n---\n")
+    units = [document for document in documents if re.search("^kind: Unit$", document, re.MULTILINE)]
+    documents = [document for document in documents if document not in units]
+
+    for index in range(count):
+        fields = {
+            "home": DATA_CENTERS[index % len(DATA_CENTERS)],
+            "slots": f"[{index * SLOTS // count}-{(index + 1) * SLOTS // count - 1}]",
+            "port": FIRST_PORT + index,
+        }
+        unit = units[0].replace("unit-1", f"unit-{index + 1}")
+        for name, value in fields.items():
+            unit = re.sub(f"^  {name}: .*", f"  {name}: {value}", unit, flags=re.MULTILINE)
+        documents.append(unit + (f'\n  version: "{version}"' if version else ""))
+
+    return "\n---\n".join(documents) + "\n"
 
 
 def _is_healthy(view):

@@ -1,11 +1,12 @@
 """The peer for the ledger: a PostgreSQL primary and two quorum standbys, configured like a unit's replicas."""
 
+import contextlib
 import pathlib
 import shutil
 import subprocess
 import tempfile
 
-from . import postgres_bin, wait_until
+from . import memory, postgres_bin, wait_until
 from .pgbench import Pgbench
 
 SYSTEM_USER = "postgres"
@@ -14,9 +15,11 @@ PORT = 5499
 
 
 class ReplicatedPostgres:
-    """Runs the servers, initialized for pgbench, for the duration of the context."""
+    """Runs the servers, initialized for pgbench, for the duration of the context. `memory_mib` limits each server."""
 
-    def __init__(self, settings, accounts):
+    def __init__(self, settings, accounts, memory_mib=None):
+        self._memory_mib = memory_mib
+        self._cgroups = contextlib.ExitStack()
         self._bin = postgres_bin()
         self.data = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-ledger-"))
         self.data.chmod(0o755)
@@ -39,6 +42,11 @@ class ReplicatedPostgres:
             server.terminate()
             server.wait()
         shutil.rmtree(self.data, ignore_errors=True)
+        self._cgroups.close()
+
+    def directories(self):
+        """The data directories of the servers."""
+        return [self.data / name for name in ["primary", *self._standbys]]
 
     def _start(self):
         primary = self.data / "primary"
@@ -46,6 +54,8 @@ class ReplicatedPostgres:
                   "--username=postgres", "--auth=trust")
         self._configure(primary, PORT)
         self._serve(primary, PORT)
+        # Before the standbys exist, because they have no replication slots and could lose the WAL of a large load.
+        self.pgbench.initialize()
         for name, port in self._standbys.items():
             standby = self.data / name
             self._run("pg_basebackup", "--pgdata", standby, "--checkpoint=fast", "--write-recovery-conf", *self._at(PORT))
@@ -56,7 +66,6 @@ class ReplicatedPostgres:
         self.pgbench.sql(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(self._standbys)})'")
         self.pgbench.sql("SELECT pg_reload_conf()")
         self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(self._standbys)}")
-        self.pgbench.initialize()
         self._wait("SELECT 1 FROM pg_stat_replication HAVING max(pg_current_wal_lsn() - replay_lsn) < 1e6")
 
     def _configure(self, data, port):
@@ -69,8 +78,9 @@ class ReplicatedPostgres:
 
     def _serve(self, data, port):
         log = open(data.with_suffix(".log"), "ab")
-        self._servers.append(subprocess.Popen([f"{self._bin}/postgres", "-D", data], user=SYSTEM_USER, group=SYSTEM_USER,
-                                              extra_groups=[], cwd="/", stdout=log, stderr=subprocess.STDOUT))
+        limited = self._cgroups.enter_context(memory.cgroup(self._memory_mib)) if self._memory_mib else []
+        command = [*limited, "setpriv", "--reuid", SYSTEM_USER, "--regid", SYSTEM_USER, "--clear-groups", self._bin / "postgres", "-D", data]
+        self._servers.append(subprocess.Popen(command, cwd="/", stdout=log, stderr=subprocess.STDOUT))
         is_ready = [f"{self._bin}/pg_isready", "-q", *self._at(port)]
         wait_until(f"{data.name} starts", lambda: subprocess.run(is_ready, check=False).returncode == 0)
 

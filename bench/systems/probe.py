@@ -1,5 +1,6 @@
 """Write probe for Dujiang and Patroni: a few clients commit small writes, and the longest gap between commits is the outage."""
 
+import bisect
 import collections
 import http.client
 import json
@@ -56,12 +57,13 @@ def sample_write_gap(connect, event, directory, event_kills=False):
 class Probe:
     """Clients in threads. `connect` makes a writer: an object with `write()` and `close()`."""
 
-    def __init__(self, connect):
+    def __init__(self, connect, clients=CLIENTS, pause_s=PAUSE_S):
         self._connect = connect
+        self._pause_s = pause_s
         self._successes = []
         self._failures = []
         self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._run, args=(n,), daemon=True) for n in range(CLIENTS)]
+        self._threads = [threading.Thread(target=self._run, args=(n,), daemon=True) for n in range(clients)]
 
     def __enter__(self):
         for thread in self._threads:
@@ -80,7 +82,7 @@ class Probe:
                 writer = writer or self._connect(number)
                 writer.write()
                 self._successes.append(time.monotonic())
-                time.sleep(PAUSE_S)
+                self._stop.wait(self._pause_s)
             except Exception as error:  # any driver error counts as a failed write
                 self._failures.append((time.monotonic(), repr(error)))
                 if writer:
@@ -88,9 +90,10 @@ class Probe:
                 writer = None
                 time.sleep(RETRY_S)
 
-    def wait_for_writes(self, count, timeout_s):
-        """Waits until that many more writes have succeeded."""
-        goal, deadline = len(self._successes) + count, time.monotonic() + timeout_s
+    def wait_for_writes(self, count, timeout_s, since=None):
+        """Waits until that many writes have succeeded after `since` (time.monotonic), which is now by default."""
+        goal = bisect.bisect(self._successes, since or time.monotonic()) + count
+        deadline = time.monotonic() + timeout_s
         while len(self._successes) < goal:
             if time.monotonic() > deadline:
                 last = self._failures[-1][1] if self._failures else "nothing"

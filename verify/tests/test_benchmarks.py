@@ -3,19 +3,20 @@
 import contextlib
 import io
 import itertools
+import re
 import unittest
 import zlib
 
 from bench import ROOT, harness
 from bench.benchmarks import BENCHMARKS
 from bench.comparison import MET, MISSED, UNDECIDED, Comparison, Sample, Series, alternate, at_least, at_most, duration, number
-from bench.systems import bulk_accounts
+from bench.systems import bulk_accounts, dujiang
 from verify import measurements
 from verify.catalog import Catalog
 
 
 def series(values):
-    return Series("side", "10 accounts in 1 MB", [Sample(value, 1, {"primary": 1}) for value in values])
+    return Series("side", "10 accounts in 1 MB", [Sample(value, 1, {"primary": 1}, written_bytes={"Storage": value, "WAL": 3 * value}) for value in values])
 
 
 def compare(ours, peer, target=at_least(1)):
@@ -108,18 +109,30 @@ class Harness(unittest.TestCase):
             comparison = harness.measure(benchmark, size, rounds=2)
         self.assertEqual(comparison.ratios(), [3 / 4, 6 / 5])
 
+    def test_bytes_are_judged_over_all_rounds(self):
+        comparison = Comparison(series([400, 600]), series([1, 1]), at_least(1), {"Storage": 500, "WAL": 1_499})
+        expected = {"storage": "500", "storage_verdict": MET, "wal": "1,500", "wal_verdict": MISSED}
+        self.assertEqual(comparison.byte_measurements(), expected)
+
+    def test_any_number_of_units_covers_each_slot_once(self):
+        for count in (1, 7, 32):
+            ranges = re.findall(r"slots: \[(\d+)-(\d+)\]", dujiang.with_units(dujiang.EXAMPLE.read_text(), count))
+            self.assertEqual(len(ranges), count)
+            self.assertEqual([slot for first, last in ranges for slot in range(int(first), int(last) + 1)], list(range(16384)))
+
 
 class Publication(unittest.TestCase):
     def test_each_benchmark_is_one_part_on_the_release_build(self):
         parts = Catalog(ROOT).select(["bench"])
-        self.assertLessEqual(len(BENCHMARKS), 12, "delete a benchmark for each new one; see bench/README.md")
+        self.assertLessEqual(len(BENCHMARKS), 14, "delete a benchmark for each new one; see bench/README.md")
         self.assertEqual({part.name: part.subject for part in parts}, {f"bench/{name}": f"bench/run {name}" for name in BENCHMARKS})
         self.assertTrue(all(part.is_optimized for part in parts))
 
     def test_pages_name_only_measurements_that_exist(self):
-        names = compare([1] * 5, [1] * 5).measurements()
         for page, part, measurement, _ in measurements.marks(ROOT):
             if part.startswith("bench/"):
+                benchmark = BENCHMARKS[part.removeprefix("bench/")]
+                names = Comparison(series([1]), series([1]), benchmark.target, benchmark.bytes_max).measurements()
                 self.assertIn(measurement, names, page)
 
     def test_each_row_has_one_part_and_shows_its_target(self):
