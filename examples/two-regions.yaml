@@ -129,6 +129,7 @@ spec:
   slots: [0-5460]
   durability: synchronous
   port: 5401
+  memory_mib: 1024
 ---
 kind: Unit
 metadata: { name: unit-2 }
@@ -139,6 +140,7 @@ spec:
   slots: [5461-10922]
   durability: synchronous
   port: 5402
+  memory_mib: 1024
 ---
 kind: Unit
 metadata: { name: unit-3 }
@@ -149,6 +151,7 @@ spec:
   slots: [10923-16383]
   durability: synchronous
   port: 5403
+  memory_mib: 1024
 ---
 # The cloud: three zones with their catalog, prices, and two credit unions that share the cost of the bank. Machines need
 # a pool; examples/cloud.yaml adds pools on a local Incus. See docs/guides/cloud.md.
@@ -240,7 +243,8 @@ spec: { zone: dmz }
 # metadata: { name: xian }
 # spec: { dc: xian, address: 127.0.31.1, witness: true }
 
-# A unit's `buffers_mb` sets PostgreSQL's shared buffers (default 64). It takes effect when a database next starts.
+# A unit's `memory_mib` limits each replica's memory, and PostgreSQL's settings follow from it. A small database uses only
+# a fraction of the limit. See docs/reference/sizing.md.
 
 # Gateways serve HTTPS with a certificate from the platform's CA, and the platform issues the bank's access tokens. See
 # docs/guides/authentication.md for your own certificates and OIDC provider.

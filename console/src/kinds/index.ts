@@ -28,6 +28,7 @@ import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
 import MachineActions from './MachineActions.svelte';
 import MachineOverview from './MachineOverview.svelte';
+import MaskingPolicyOverview from './MaskingPolicyOverview.svelte';
 import MigrationSetOverview from './MigrationSetOverview.svelte';
 import PipelineOverview from './PipelineOverview.svelte';
 import ServiceActions from './ServiceActions.svelte';
@@ -82,9 +83,10 @@ const units: KindExtension = {
     const [application = ''] = Object.keys(live.applications);
     const scope = live.applications[application]?.metadata.scope ?? '';
     const replicas = live.applications[application]?.spec.data_centers ?? [];
-    const { failover, buffers_mb } = live.units[0]?.spec ?? {};
+    const { failover, buffers_mb, memory_mib } = live.units[0]?.spec ?? {};
     const slots = freeSlots(live.units, application);
-    const spec = { application, home: replicas[0], replicas, slots, durability: 'synchronous', failover, buffers_mb };
+    const inherited = { failover, buffers_mb, memory_mib };
+    const spec = { application, home: replicas[0], replicas, slots, durability: 'synchronous', ...inherited };
     return { metadata: { name: nextUnitName(live.units), scope }, spec };
   },
   Overview: UnitOverview,
@@ -143,6 +145,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   diskbackups: { Actions: DiskBackupActions },
   machines: { Actions: MachineActions, Overview: MachineOverview },
   volumes: { Overview: DiskOverview },
+  maskingpolicies: { Overview: MaskingPolicyOverview },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },
   serviceclasses: { Overview: ServiceClassOverview },

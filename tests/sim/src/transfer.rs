@@ -142,6 +142,7 @@ impl World {
                 failover: FailoverPolicy::Automatic,
                 port: None,
                 buffers_mb: 0,
+                memory_mib: None,
                 version: None,
                 parameters: [].into(),
                 backup_repository: None,

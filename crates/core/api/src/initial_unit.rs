@@ -25,6 +25,7 @@ pub fn initial_unit(application: &Application) -> Option<UnitSpec> {
         failover: FailoverPolicy::default(),
         port: None,
         buffers_mb: BUFFERS_MB_DEFAULT,
+        memory_mib: None,
         version: None,
         parameters: BTreeMap::new(),
         backup_repository: None,

@@ -101,6 +101,10 @@ pub struct UnitSpec {
     /// PostgreSQL's `shared_buffers` in MiB. A change takes effect when a replica restarts.
     #[serde(default = "default_buffers_mb")]
     pub buffers_mb: u16,
+    /// The memory budget of each replica in MiB, including its page cache. Raises `shared_buffers` to a quarter of the
+    /// budget. A change takes effect when a replica restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
     /// PostgreSQL's version at creation, such as `18.4`; upgrades change `status.version`. Default: the newest on the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
@@ -117,12 +121,25 @@ pub struct UnitSpec {
 pub const BUFFERS_MB_DEFAULT: u16 = 64;
 /// Minimum `shared_buffers` in MiB. With less, the catalogs evict application data.
 pub const BUFFERS_MB_MIN: u16 = 16;
+/// The smallest memory budget of a replica in MiB. With less, the sessions of an idle database could exceed the budget.
+pub const MEMORY_MIB_MIN: u32 = 256;
+/// The largest memory budget of a replica in MiB, which is 4 TiB.
+pub const MEMORY_MIB_MAX: u32 = 4 << 20;
 
 fn default_buffers_mb() -> u16 {
     BUFFERS_MB_DEFAULT
 }
 
 impl UnitSpec {
+    /// The `shared_buffers` of each replica in MiB: a quarter of the memory budget, as PostgreSQL's manual recommends,
+    /// but at least `buffers_mb` and less than 64 GiB.
+    pub fn shared_buffers_mb(&self) -> u16 {
+        let quarter = self.memory_mib.unwrap_or(0) / 4;
+        u16::try_from(quarter)
+            .unwrap_or(u16::MAX)
+            .max(self.buffers_mb)
+    }
+
     /// True if `slot` lies in one of the unit's slot ranges, so that the unit serves the routing keys of that slot.
     pub fn owns(&self, slot: Slot) -> bool {
         self.slots.iter().any(|range| range.contains(slot))

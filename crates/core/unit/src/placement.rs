@@ -101,7 +101,7 @@ impl Scheduler {
         for unit in units {
             for placement in unit.status.placement.values() {
                 if let Some(candidate) = candidates.get_mut(&placement.host) {
-                    candidate.add(placement.port, unit.spec.buffers_mb);
+                    candidate.add(placement.port, unit.spec.shared_buffers_mb());
                 }
             }
         }
@@ -128,7 +128,7 @@ impl Scheduler {
         zone: &str,
     ) -> Result<Placement, PlacementError> {
         let is_new = unit.status.phase == Phase::Initializing;
-        let buffers_mb = unit.spec.buffers_mb;
+        let buffers_mb = unit.spec.shared_buffers_mb();
         let local: Vec<_> = self
             .candidates
             .iter_mut()

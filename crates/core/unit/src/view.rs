@@ -28,6 +28,37 @@ const BACKOFF_MAX_MS: u64 = 30_000;
 const STABLE_MS: u64 = 2_000;
 /// A promotion also counts as failed if its primary ends with a reported error after less than this many milliseconds.
 const STABLE_WITH_ERROR_MS: u64 = 60_000;
+/// A unit's hosts count as overloaded after this many elections in a row that a stall has caused.
+const OVERLOAD_STALLS: u32 = 3;
+/// Two such elections are in a row if they are less than this many milliseconds apart.
+const OVERLOAD_WINDOW_MS: u64 = 120_000;
+
+/// The latest series of elections in which a reachable primary without a fault had lost its lease.
+#[derive(Debug, Clone, Copy, Default)]
+struct Stalls {
+    count: u32,
+    last_epoch: Option<Epoch>,
+    last_ms: u64,
+}
+
+impl Stalls {
+    fn record(&mut self, epoch: Epoch, now_ms: u64) {
+        if self.last_epoch == Some(epoch) {
+            return;
+        }
+
+        let is_in_a_row = now_ms.saturating_sub(self.last_ms) < OVERLOAD_WINDOW_MS;
+        *self = Self {
+            count: if is_in_a_row {
+                self.count.saturating_add(1)
+            } else {
+                1
+            },
+            last_epoch: Some(epoch),
+            last_ms: now_ms,
+        };
+    }
+}
 
 /// A report and how long ago it arrived.
 #[derive(Debug, Clone)]
@@ -53,6 +84,7 @@ pub struct ControllerState {
     pub(crate) home_stopped_cleanly: bool,
     /// The home's primary had no fault, but was stopped because its lease expired.
     pub(crate) home_stalled: bool,
+    stalls: Stalls,
     /// Consecutive promotions that did not produce a stable primary.
     pub(crate) failed_promotions: u32,
     /// When this controller last saw a promotion in progress.
@@ -74,6 +106,7 @@ impl ControllerState {
             not_streaming_since_ms: BTreeMap::new(),
             home_stopped_cleanly: false,
             home_stalled: false,
+            stalls: Stalls::default(),
             failed_promotions: 0,
             promoting_ms: None,
             fault_since_ms: None,
@@ -126,6 +159,12 @@ impl ControllerState {
                 };
             }
 
+            // No replica could stream from the new primary so far. Counting the earlier time would remove the former
+            // home from the sync set and add it again, while requests are held.
+            if matches!(status.phase, Phase::Promoting { .. }) {
+                self.not_streaming_since_ms.clear();
+            }
+
             self.phase_of = Some(phase);
             self.phase_since_ms = now_ms;
         }
@@ -137,6 +176,10 @@ impl ControllerState {
             self.home_stalled = report.health.lease_expired && report.error.is_none();
         } else if view.home_standbys().is_some() {
             self.home_stalled = false;
+        }
+
+        if self.home_stalled && status.phase == Phase::Electing {
+            self.stalls.record(status.epoch, now_ms);
         }
 
         let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
@@ -155,6 +198,12 @@ impl ControllerState {
                     .or_insert(now_ms);
             }
         }
+    }
+
+    /// Whether the election of `epoch` continues a series of elections that stalls have caused. Each election adds load,
+    /// so another primary with a short lease would probably lose that lease too.
+    pub(crate) fn is_overloaded(&self, epoch: Epoch) -> bool {
+        self.stalls.last_epoch == Some(epoch) && self.stalls.count >= OVERLOAD_STALLS
     }
 
     /// True if the election that has just begun follows the last promotion too soon for it to count as successful.

@@ -9,6 +9,7 @@ use dujiang_postgres::{
 };
 use dujiang_types::{DcId, OperationId};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 /// The minimum time that is subtracted from a seal's deadline to get the timeout of PostgreSQL's shutdown. The reserve
@@ -17,6 +18,10 @@ const SEAL_RESERVE: Duration = Duration::from_secs(2);
 /// Time for a standby to replay its local WAL before a follow attempt fails.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 const POSITION_POLL: Duration = Duration::from_millis(5);
+
+/// Limits how many databases a host initializes at once. Dozens of concurrent runs of `initdb` would all approach their
+/// timeout, and starve the databases that already serve.
+static INITIALIZING: Semaphore = Semaphore::const_new(2);
 
 /// How an agent's action on a replica ended, if it ended without an error: done, or with a finding that the agent must
 /// consider next.
@@ -130,7 +135,10 @@ pub(crate) async fn execute(
             .ok_or_else(|| PostgresError::State("the action requires an upstream".to_owned()))
     };
     match action {
-        Action::Init => replica.init().await?,
+        Action::Init => {
+            let _permit = INITIALIZING.acquire().await;
+            replica.init().await?;
+        }
         Action::Clone { .. } => replica.copy_from(&source()?).await?,
         Action::Rewind { .. } => {
             Box::pin(Rewind::new(&replica, rejoin.archive.as_ref()).run(&source()?)).await?;

@@ -5,15 +5,18 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_service::files;
+use dujiang_service::files::{self, FileVersion};
+use dujiang_service::lock;
 use dujiang_service::process::{ENV_RECORD, Priority};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Gid, Pid, Uid, User, chown};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::environment::remove_libpq_variables;
@@ -40,6 +43,9 @@ const USER: &str = "postgres";
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the standard error tail that errors include.
 const EXCERPT_BYTES: usize = 2000;
+
+/// The version that each `postgres` executable has printed, by path. Every stopped replica asks for it once a second.
+static VERSIONS: Mutex<BTreeMap<PathBuf, (FileVersion, String)>> = Mutex::new(BTreeMap::new());
 
 /// One set of installed PostgreSQL programs on the host, and the Unix user as which the agent runs them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,8 +272,25 @@ impl Installation {
         Ok(())
     }
 
-    /// The version of the server, e.g. `15.14`.
+    /// The version of the server, e.g. `15.14`. Runs the executable only if it has changed since the last call.
     pub async fn version(&self) -> Result<String, PostgresError> {
+        let path = self.path("postgres");
+        let file = FileVersion::of(&path);
+        let cached = lock(&VERSIONS).get(&path).cloned();
+        if let Some((cached_file, version)) = cached
+            && Some(cached_file) == file
+        {
+            return Ok(version);
+        }
+
+        let version = self.read_version().await?;
+        if let Some(file) = file {
+            lock(&VERSIONS).insert(path, (file, version.clone()));
+        }
+        Ok(version)
+    }
+
+    async fn read_version(&self) -> Result<String, PostgresError> {
         let args = vec!["--version".to_owned()];
         let env = BTreeMap::new();
         let input = String::new();
@@ -354,11 +377,16 @@ impl Installation {
         });
         self.set_user(command.as_std_mut());
 
-        let mut child = command.spawn().map_err(failed)?;
+        // Spawning waits until the child has run, which takes long on a busy host, and would delay every other replica.
         // Cancelling this future kills the whole process group.
-        let group = child.id().and_then(|pid| i32::try_from(pid).ok());
-        let _group = KillOnDrop(group);
-        if let Some(group) = group {
+        let spawned = spawn_blocking(move || -> io::Result<_> {
+            let child = command.spawn()?;
+            let group = KillOnDrop(child.id().and_then(|pid| i32::try_from(pid).ok()));
+            Ok((child, group))
+        });
+        let spawned = spawned.await.unwrap_or_else(|error| Err(error.into()));
+        let (mut child, group) = spawned.map_err(failed)?;
+        if let Some(group) = group.0 {
             invocation.priority.apply(group);
             progress.started(group);
         }

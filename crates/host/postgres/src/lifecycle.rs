@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::unit::SyncSet;
-use dujiang_service::process::{ENV_RECORD, Priority, Process, Spec};
+use dujiang_service::process::{ENV_RECORD, Priority, Process, Spec, children_of};
+use dujiang_service::sandbox::Cgroup;
 use dujiang_service::{files, lock, proc};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -20,6 +22,7 @@ use crate::guard::client::Client;
 use crate::guard::{self, KILL_AFTER_MS, Lease, ShutdownMode};
 use crate::installation::{Installation, excerpt};
 use crate::replica::{GuardedServer, Replica, SealCache};
+use crate::settings::Tuning;
 use crate::state::State;
 use crate::wal;
 
@@ -130,8 +133,8 @@ impl Replica {
         self.settings.dir.join("tool")
     }
 
-    /// Whether the replica's PostgreSQL server has no process left. If its guard has just exited, first kills any
-    /// remaining PostgreSQL processes and closes the agent's sessions.
+    /// Whether the replica's PostgreSQL server has no process left. If its guard has just exited, closes the agent's
+    /// sessions, and kills any PostgreSQL process that has outlived the guard.
     pub(crate) async fn is_stopped(&self) -> Result<bool, PostgresError> {
         let Some(run) = self.current_run() else {
             return Ok(true);
@@ -140,18 +143,18 @@ impl Replica {
             return Ok(false);
         }
 
-        match self.read_exit_record(&run.token) {
-            Some(exit) => tracing::info!(
+        if let Some(exit) = self.read_exit_record(&run.token) {
+            // The guard writes this record after it has reaped the last process.
+            tracing::info!(
                 unit = %self.settings.unit, status = exit.status, signal = exit.signal, lease_expired = exit.lease_expired,
                 "PostgreSQL exited"
-            ),
-            None => {
-                // The guard was killed. The kernel signalled the postmaster, but its exit is unconfirmed.
-                tracing::warn!(unit = %self.settings.unit, "the guard exited before PostgreSQL");
-            }
+            );
+        } else {
+            // The guard was killed. The kernel signalled the postmaster, but its exit is unconfirmed.
+            tracing::warn!(unit = %self.settings.unit, "the guard exited before PostgreSQL");
+            self.kill_remaining().await?;
         }
 
-        self.kill_remaining().await?;
         *lock(&self.run) = None;
         *lock(&self.sealed) = SealCache::Unread;
         self.close_sessions().await;
@@ -183,7 +186,11 @@ impl Replica {
     async fn kill_remaining(&self) -> Result<(), PostgresError> {
         let deadline = Instant::now() + KILL_TIMEOUT;
         loop {
-            let remaining = proc::processes_in(&self.pgdata())
+            // A host with dozens of replicas has a thousand processes to examine.
+            let data = self.pgdata();
+            let remaining = spawn_blocking(move || proc::processes_in(&data))
+                .await
+                .unwrap_or_else(|error| Err(error.into()))
                 .map_err(file_error("list the processes in", &self.pgdata()))?;
             if remaining.is_empty() {
                 return Ok(());
@@ -346,8 +353,12 @@ impl Replica {
             lock: self.run_file(".lock"),
             exit: self.run_file(".exit.json"),
             budget: self.settings.budget.clone(),
-            memory: self.settings.memory_limits(),
+            memory: self.settings.memory_limits(self.settings.tuning),
         };
+
+        if self.settings.tuning.memory_mib.is_some() && self.settings.is_in_memory() {
+            tracing::warn!(unit = %self.settings.unit, "memory_mib is not enforced, because the data directory is on a tmpfs");
+        }
 
         guard::write_record(&spec_file, &spec).map_err(file_error("write", &spec_file))?;
         let process = Process::start(&Spec {
@@ -371,6 +382,25 @@ impl Replica {
             guard: Arc::new(Client::new(&token)),
             token,
         })
+    }
+
+    /// Whether the running server was started with other memory limits than `tuning` requires.
+    pub(crate) fn has_other_memory_limits(&self, tuning: Tuning) -> bool {
+        guard::Spec::read(&self.run_file(".spec.json"))
+            .is_ok_and(|spec| spec.memory != self.settings.memory_limits(tuning))
+    }
+
+    /// Gives the running server precedence on a busy CPU over its application's other processes, or ends that precedence.
+    /// A restart ends the precedence too. Blocks on the cgroup file system.
+    pub fn set_urgent(&self, is_urgent: bool) {
+        let Some(run) = self.current_run() else {
+            return;
+        };
+        for postmaster in children_of(run.process.pid()) {
+            if let Err(error) = Cgroup::set_urgent(postmaster, is_urgent) {
+                tracing::debug!(unit = %self.settings.unit, %error, "cannot change the CPU weight of PostgreSQL");
+            }
+        }
     }
 
     /// Waits for the running server to exit; pends forever if none is running.

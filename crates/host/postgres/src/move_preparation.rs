@@ -3,7 +3,7 @@
 //! Gateways hold requests while a move changes the primary. These steps therefore run earlier, while the unit still
 //! serves:
 //!
-//! 1. The target catches up with its replay, and checks its WAL files in advance.
+//! 1. The primary writes its dirty buffers. The standbys catch up with their replay, and the target checks its WAL files.
 //! 2. The target briefly admits the application, so that instances on the SDK can open and warm up their sessions.
 //! 3. Each other replica opens a session to the target, which it will need to follow the target.
 //!
@@ -20,14 +20,17 @@ use tokio::time::{Instant, sleep};
 use crate::catalog::is_schema_intact;
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
+use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::{RELOAD, Replica};
 use crate::sql::{Session, flag, literal};
 use crate::state::Upstream;
 
 /// The longest time for which a move's target waits for the application's instances to warm up their sessions. The
 /// standby admits the application only during this wait.
-const WARM_UP_MAX: Duration = Duration::from_secs(2);
-/// How long a move's target may take to catch up with its WAL replay before the move begins. Any remaining lag prolongs
+const WARM_UP_MAX: Duration = Duration::from_secs(4);
+/// A checkpoint that ends within this time leaves few dirty buffers for the seal.
+const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
+/// How long a standby may take to catch up with its WAL replay before the move begins. Any remaining lag prolongs
 /// the seal.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// A query for whether a standby has more than 256 KiB of WAL left to replay. A smaller amount is replayed within
@@ -35,6 +38,40 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const IS_LAGGING: &str = "SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 256 * 1024";
 
 impl Replica {
+    /// Repeats checkpoints on a primary until one is short, or they stop getting shorter.
+    ///
+    /// Each checkpoint writes what has changed during the previous one. What remains for the seal therefore depends on
+    /// the rate of writes, and not on the size of the shared buffers.
+    pub async fn write_dirty_buffers(&self) -> Result<(), PostgresError> {
+        let session = self.new_session().await?;
+        let mut previous = CHECKPOINT_TIMEOUT;
+        loop {
+            let started = Instant::now();
+            session
+                .rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT")
+                .await?;
+
+            let duration = started.elapsed();
+            if duration <= SHORT_CHECKPOINT || duration > previous * 2 / 3 {
+                return Ok(());
+            }
+            previous = duration;
+        }
+    }
+
+    /// Waits for up to ten seconds until a standby has replayed nearly all the WAL that it has received.
+    pub async fn catch_up_replay(&self) -> Result<(), PostgresError> {
+        let session = self.session().await?;
+        let deadline = Instant::now() + CATCH_UP_MAX;
+        while Instant::now() < deadline
+            && flag(&session.row("read the replay lag", IS_LAGGING).await?, 0)
+        {
+            sleep(POLL).await;
+        }
+
+        Ok(())
+    }
+
     /// Opens in advance the session to the next primary that [`Self::follow`] will need. The session stays open while
     /// this replica's own server restarts.
     pub async fn prepare_to_follow(&self, upstream: &Upstream) -> Result<(), PostgresError> {
@@ -56,14 +93,10 @@ impl Replica {
     /// These early sessions cannot write too soon. The fence rejects their transactions until gateways send the next
     /// epoch, and by then the new primary's sync set is confirmed.
     pub async fn prepare_for_promotion(&self, instances: usize) -> Result<(), PostgresError> {
-        let session = self.session().await?;
-        let deadline = Instant::now() + CATCH_UP_MAX;
-        while Instant::now() < deadline
-            && flag(&session.row("read the replay lag", IS_LAGGING).await?, 0)
-        {
-            sleep(POLL).await;
-        }
+        self.cache_recycled_segments().await;
+        self.catch_up_replay().await?;
 
+        let session = self.session().await?;
         self.verify_wal().await?;
         is_schema_intact(&session).await?;
         if instances == 0 {

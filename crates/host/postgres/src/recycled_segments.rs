@@ -17,6 +17,14 @@ impl Replica {
         self.settings.dir.join("recycled-wal")
     }
 
+    /// Reads the headers of the recycled WAL segments into the page cache, so that a promotion need not wait for the disk
+    /// to identify those segments.
+    pub(crate) async fn cache_recycled_segments(&self) {
+        let pg_wal = self.pg_wal();
+        // A restartpoint may rename a file meanwhile. The promotion then reads the remaining headers.
+        let _ = tokio::task::spawn_blocking(move || wal::recycled_segments(&pg_wal)).await;
+    }
+
     /// Moves the recycled WAL segments out of `pg_wal`, to be deleted later. The server must be detached or stopped,
     /// because a WAL receiver could be opening one of those files.
     pub(crate) async fn set_aside_recycled_segments(&self) {

@@ -9,6 +9,7 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_pki::{Identity, Keyring};
 use dujiang_service::sandbox::Budget;
 use dujiang_types::{AppId, DcId, UnitId};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use crate::guard::MemoryLimits;
 use crate::installation::Installation;
@@ -31,6 +32,8 @@ pub(crate) const ROLE_MAINTENANCE: &str = dujiang_pki::MAINTENANCE_DATABASE_ROLE
 /// The group role that contains all roles that the application declares. The group has the privileges that the platform
 /// revokes from `PUBLIC`.
 pub(crate) const ROLE_DECLARED: &str = "dujiang_declared";
+/// The group of the roles that read change feeds. It exists only in a database that has a feed.
+pub(crate) const ROLE_FEEDS: &str = "dujiang_feed";
 
 /// The connection limit of an application on the SDK, which connects only from the unit's home, with one small pool per
 /// instance.
@@ -105,11 +108,29 @@ impl Settings {
         }
     }
 
-    /// The memory limits of a tenant's server, which cover its shared buffers, all its sessions, and one large query.
-    /// `None` for other servers, which have no limits.
-    pub(crate) fn memory_limits(&self) -> Option<MemoryLimits> {
+    /// Whether the replica's files are on a tmpfs, where they count as memory that the kernel cannot reclaim.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        statfs(&self.dir).is_ok_and(|stats| stats.filesystem_type() == TMPFS_MAGIC)
+    }
+
+    /// The memory limits of a server with the sizes `tuning`.
+    ///
+    /// Without a memory budget, a tenant's limits cover its shared buffers, all its sessions, and one large query. Other
+    /// servers then have no limits.
+    pub(crate) fn memory_limits(&self, tuning: Tuning) -> Option<MemoryLimits> {
         let is_tenant = self.budget.as_ref()?.is_tenant;
-        let buffers_mib = self.tuning.shared_buffers_mb;
+        let buffers_mib = tuning.shared_buffers_mb;
+        if let Some(total_mib) = tuning.memory_mib
+            && !self.is_in_memory()
+        {
+            // A single runaway statement fails before the kernel has to kill a process.
+            let process_mib = total_mib.saturating_sub(buffers_mib) / 3 * 2;
+            return Some(MemoryLimits {
+                process_mib,
+                total_mib,
+            });
+        }
+
         let process_mib = PROCESS_MEMORY_MIB + buffers_mib;
 
         is_tenant.then_some(MemoryLimits {
@@ -134,6 +155,8 @@ pub enum ListenMode {
 pub struct Tuning {
     /// The size of PostgreSQL's page cache, the parameter `shared_buffers`, in MiB.
     pub shared_buffers_mb: u32,
+    /// The memory budget of the server in MiB, including its page cache; `None` if the unit declares no budget.
+    pub memory_mib: Option<u32>,
     /// `wal_keep_size`: WAL for standbys that have no slot yet, as after a failover.
     pub wal_keep_mb: u32,
     /// `max_slot_wal_keep_size` in MiB: the most WAL that a replication slot retains for an absent standby.
@@ -147,16 +170,34 @@ impl Tuning {
     /// checkpoint.
     const WAL_PER_BUFFERS: u32 = 8;
 
-    /// Derives a PostgreSQL server's memory and WAL sizes from the unit's `buffers_mb`.
+    /// Derives a PostgreSQL server's memory and WAL sizes from the unit's `memory_mib` and `buffers_mb`.
     pub fn of(spec: &UnitSpec) -> Self {
-        let shared_buffers_mb = u32::from(spec.buffers_mb);
+        let shared_buffers_mb = u32::from(spec.shared_buffers_mb());
         Self {
             shared_buffers_mb,
+            memory_mib: spec.memory_mib,
             wal_keep_mb: 128,
             // A rewind replays from a checkpoint that can be `max_wal_size` before the failover.
             slot_keep_mb: (2 * shared_buffers_mb * Self::WAL_PER_BUFFERS).max(1024),
             repair_stall_s: 60,
         }
+    }
+
+    /// The parameters that follow from the memory budget, as names and values. Without a budget, PostgreSQL's defaults apply.
+    pub(crate) fn memory_parameters(self) -> Vec<(&'static str, String)> {
+        let Some(budget_mib) = self.memory_mib else {
+            return Vec::new();
+        };
+
+        // Three autovacuum workers use `maintenance_work_mem` each, and each sort of each session uses `work_mem`.
+        let sizes_mib = [
+            ("effective_cache_size", budget_mib / 4 * 3),
+            ("maintenance_work_mem", (budget_mib / 16).min(2_048)),
+            ("work_mem", (budget_mib / 1_024).clamp(4, 64)),
+        ];
+        sizes_mib
+            .map(|(name, mib)| (name, format!("{mib}MB")))
+            .into()
     }
 
     /// The value of `wal_buffers` in MiB: 1/32 of `shared_buffers`, between 1 and 16. PostgreSQL's default would be
@@ -175,5 +216,35 @@ impl Tuning {
     /// does. WAL up to this amount does not count toward the database's size limit.
     pub(crate) fn wal_allowance_bytes(self) -> u64 {
         (u64::from(self.max_wal_mb()) + u64::from(self.slot_keep_mb)) << 20
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn sizes_follow_the_memory_budget() {
+        for (memory_mib, buffers_mb, max_wal_mb, parameters) in [
+            (None, 64, 512, ""),
+            (Some(256), 64, 512, "192MB 16MB 4MB"),
+            (Some(16_384), 4_096, 32_768, "12288MB 1024MB 16MB"),
+            (Some(4_194_304), 65_535, 524_280, "3145728MB 2048MB 64MB"),
+        ] {
+            let spec = json!({"application": "shop", "home": "a", "replicas": ["a"], "slots": [],
+                "durability": "asynchronous", "memory_mib": memory_mib});
+            let tuning = Tuning::of(&serde_json::from_value(spec).unwrap());
+            assert_eq!(tuning.shared_buffers_mb, buffers_mb);
+            assert_eq!(tuning.max_wal_mb(), max_wal_mb);
+
+            let values: Vec<String> = tuning
+                .memory_parameters()
+                .into_iter()
+                .map(|(_, value)| value)
+                .collect();
+            assert_eq!(values.join(" "), parameters);
+        }
     }
 }

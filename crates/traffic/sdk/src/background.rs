@@ -1,7 +1,7 @@
 //! Per-unit background tasks on the primary: schema creation, the outbox relay and the application's own
 //! task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,10 @@ const UNITS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum delay before a unit's background task is restarted, which limits the attempts under spurious wake-ups.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long background work waits for the end of a planned move to this data center.
+const MOVE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long background work waits after such a move, so that the held requests get the warm sessions first.
+const AFTER_MOVE_DELAY: Duration = Duration::from_millis(300);
 
 /// A query for the epoch in the database's fence. The result is null on a standby.
 const EPOCH: &str =
@@ -49,12 +53,16 @@ pub(crate) async fn supervise<A: Application>(
         } else {
             Vec::new()
         };
-        running.retain(|_, (unit, task)| {
+        let mut moved_here = BTreeSet::new();
+        running.retain(|name, (unit, task)| {
             // Restart a task that panicked or whose unit entry changed.
             let keep =
                 units.iter().any(|existing| Arc::ptr_eq(existing, unit)) && !task.is_finished();
             if !keep {
                 task.abort();
+                if unit.is_incoming() {
+                    moved_here.insert(name.clone());
+                }
             }
             keep
         });
@@ -66,6 +74,7 @@ pub(crate) async fn supervise<A: Application>(
                     state.clone(),
                     http.clone(),
                     Arc::clone(&unit),
+                    moved_here.contains(unit.name()),
                 );
                 (unit, tasks.spawn(serving))
             });
@@ -89,11 +98,13 @@ async fn serve_unit<A: Application>(
     state: LayerState,
     http: reqwest::Client,
     unit: Arc<Unit>,
+    was_incoming: bool,
 ) {
     match (unit.is_incoming(), unit.is_at_home()) {
         (true, false) => Box::pin(unit.pool.warm_up()).await,
-        // The held requests get the warm sessions first. The end of the move restarts this task.
-        (true, true) => tokio::time::sleep(PRIMARY_POLL_INTERVAL).await,
+        // The end of the move restarts this task.
+        (true, true) => tokio::time::sleep(MOVE_WAIT_MAX).await,
+        (false, true) if was_incoming => tokio::time::sleep(AFTER_MOVE_DELAY).await,
         (false, false) => unit.pool.close_idle(),
         (false, true) => {}
     }

@@ -36,6 +36,9 @@ pub const SESSIONS_MAX: usize = 24;
 /// The pool's initial session limit, to which it also returns after a lost connection. A cutover releases all held
 /// requests at once, and a few sessions serve them faster than opening a session for each request.
 const SESSIONS_INITIAL: usize = 4;
+/// How many sessions are opened before a planned move. The limit grows to this number while the held requests are
+/// served, and a new session would take longer than those requests.
+const SESSIONS_WARM: usize = 2 * SESSIONS_INITIAL;
 /// The shortest time between two increases of the pool's session limit. It is longer than opening a session and
 /// preparing its statements takes.
 const GROW_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,7 +47,7 @@ const GROW_INTERVAL: Duration = Duration::from_millis(50);
 const GROW_AFTER: Duration = Duration::from_millis(200);
 /// How many times the pool tries to open sessions in advance on the target of a planned move. The units file can
 /// announce a move shortly before the standby admits the application.
-const WARM_UP_ATTEMPTS: u32 = 5;
+const WARM_UP_ATTEMPTS: u32 = 20;
 const WARM_UP_RETRY: Duration = Duration::from_millis(100);
 /// How long a request waits for a free database session before it fails as overloaded, without being executed.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -293,23 +296,8 @@ impl Pool {
     /// Takes a session to the unit's database from the pool, opening one if needed. Fails as not executed if all
     /// sessions stay busy, the database cannot be reached, or the pool was closed.
     pub(crate) async fn get(&self) -> Result<PooledSession, Failure> {
-        let in_use = || {
-            Failure::not_executed(
-                Code::Overloaded,
-                "every session to the unit's database is in use",
-            )
-        };
         let permit = self.limiter.acquire().await.ok_or_else(in_use)?;
-        let session = self.sessions.get().await.map_err(|error| match error {
-            PoolError::Timeout(TimeoutType::Wait) => in_use(),
-            PoolError::Backend(failure) => failure,
-            // A new units file replaced the pool after this request was admitted.
-            PoolError::Closed => {
-                Failure::not_executed(Code::UnitMoved, "the unit's database has moved")
-            }
-            _ => Failure::unavailable("timed out connecting to the database", None),
-        })?;
-
+        let session = self.get_unlimited().await?;
         if Object::metrics(&session).recycle_count > 0 {
             self.limiter.grow();
         }
@@ -317,6 +305,19 @@ impl Pool {
         Ok(PooledSession {
             session,
             _permit: permit,
+        })
+    }
+
+    /// Takes a session from the pool without waiting for the slow start's permission.
+    async fn get_unlimited(&self) -> Result<Object<SessionManager>, Failure> {
+        self.sessions.get().await.map_err(|error| match error {
+            PoolError::Timeout(TimeoutType::Wait) => in_use(),
+            PoolError::Backend(failure) => failure,
+            // A new units file replaced the pool after this request was admitted.
+            PoolError::Closed => {
+                Failure::not_executed(Code::UnitMoved, "the unit's database has moved")
+            }
+            _ => Failure::unavailable("timed out connecting to the database", None),
         })
     }
 
@@ -352,10 +353,9 @@ impl Pool {
 
     async fn try_warm_up(&self) -> Result<(), Failure> {
         self.limiter.reset();
-        let mut sessions = Vec::new();
-        for _ in 0..SESSIONS_INITIAL {
-            sessions.push(self.get().await?);
-        }
+        let mut sessions = vec![self.get_unlimited().await?];
+        let others: Vec<_> = (1..SESSIONS_WARM).map(|_| self.get_unlimited()).collect();
+        sessions.extend(try_join_all(others).await?);
 
         let warming: Vec<_> = sessions.iter().map(|session| session.warm_up()).collect();
         try_join_all(warming).await?;
@@ -373,6 +373,13 @@ impl Pool {
     pub(crate) fn close(&self) {
         self.sessions.close();
     }
+}
+
+fn in_use() -> Failure {
+    Failure::not_executed(
+        Code::Overloaded,
+        "every session to the unit's database is in use",
+    )
 }
 
 /// Converts an error from connecting to the database into a failure. An error that would count as internal becomes

@@ -93,6 +93,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
             FailoverPolicy::Automatic
         },
         buffers_mb: BUFFERS_MB_DEFAULT,
+        memory_mib: None,
         version: None,
         parameters: [].into(),
         backup_repository: None,

@@ -51,6 +51,8 @@ const DEFAULT_WEIGHT: u64 = 100;
 /// The kernel's default CPU weight in cgroup version 1 (`cpu.shares`).
 const DEFAULT_SHARES: u64 = 1_024;
 const CORE_APPLICATION_WEIGHT: u64 = 4 * DEFAULT_WEIGHT;
+/// The CPU weight of a leaf for which requests are waiting, relative to the other leaves of its application.
+const URGENT_WEIGHT: u64 = 8 * DEFAULT_WEIGHT;
 /// The part of the host's memory that all tenants together may use.
 const TENANTS_MEMORY_PERCENT: u64 = 80;
 /// The memory limit, in MiB, of the platform's process that supervises a tenant's program, such as its sidecar.
@@ -166,6 +168,36 @@ impl Cgroup {
     /// Moves this process into the cgroup of one of the [`Self::process_files`].
     pub fn join(process_file: &Path) -> io::Result<()> {
         write(process_file, "0")
+    }
+
+    /// Gives the leaf of process `pid` precedence on a busy CPU over the other leaves of its application, or ends that
+    /// precedence. Other applications keep their shares. Does nothing if the process is in no leaf.
+    pub fn set_urgent(pid: i32, is_urgent: bool) -> io::Result<()> {
+        let weight = if is_urgent {
+            URGENT_WEIGHT
+        } else {
+            DEFAULT_WEIGHT
+        };
+        let memberships = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+
+        for line in memberships.lines().filter(|line| line.contains(PREFIX)) {
+            let Some((controllers, leaf)) = line.split_once(":/") else {
+                continue;
+            };
+
+            if controllers == "0:" {
+                let file = Path::new(ROOT).join(leaf).join("cpu.weight");
+                write(&file, &weight.to_string())?;
+            } else if controllers.split([':', ',']).any(|name| name == "cpu") {
+                let file = Path::new(ROOT).join("cpu").join(leaf).join("cpu.shares");
+                write(
+                    &file,
+                    &(weight * DEFAULT_SHARES / DEFAULT_WEIGHT).to_string(),
+                )?;
+            }
+        }
+
+        Ok(())
     }
 
     /// Limits the memory and process count of all tenants together, and the process count and CPU weight of this

@@ -171,6 +171,16 @@ async fn prepare(cluster: &Cluster, params: &Move, operation: &Operation) -> Api
         unit: params.unit.clone(),
         command,
     };
+
+    // The first checkpoint can be long, and the full-page images that follow it make the standbys lag. The standbys
+    // therefore catch up afterwards.
+    let checkpoint = work(Command::Checkpoint);
+    let outcome =
+        tasks::poll_part(cluster, operation, "first", "checkpoint", home, checkpoint).await?;
+    if matches!(outcome, TaskState::Running(_)) {
+        return Ok(false);
+    }
+
     let preparation = work(Command::PrepareMove {
         to: params.to.clone(),
         operation: OperationId::new(operation.name()).map_err(ApiError::internal)?,
@@ -191,7 +201,7 @@ async fn prepare(cluster: &Cluster, params: &Move, operation: &Operation) -> Api
         return Ok(false);
     }
 
-    // The preparation included a long checkpoint. A second, short checkpoint writes what has changed since.
+    // A last, short checkpoint writes what has changed during the preparation.
     let checkpoint = work(Command::Checkpoint);
     let outcome =
         tasks::poll_part(cluster, operation, "home", "checkpoint", home, checkpoint).await?;

@@ -13,7 +13,8 @@ use crate::host::HostSpec;
 use crate::kind::qualify;
 use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
 use crate::unit::{
-    BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
+    BUFFERS_MB_MIN, Claim, Durability, FailureDomain, MEMORY_MIB_MAX, MEMORY_MIB_MIN, Phase,
+    SyncSet, Unit, UnitSpec, UnitStatus,
 };
 use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet, parameters};
 
@@ -123,6 +124,15 @@ impl Kind for UnitSpec {
             spec.buffers_mb,
             BUFFERS_MB_MIN.into()..=u16::MAX.into(),
         );
+        if let Some(memory_mib) = spec.memory_mib {
+            // Sessions and the page cache need at least as much memory as the shared buffers.
+            let min = MEMORY_MIB_MIN.max(2 * u32::from(spec.buffers_mb));
+            errors.range(
+                "spec.memory_mib",
+                memory_mib,
+                min.into()..=MEMORY_MIB_MAX.into(),
+            );
+        }
         parameters::validate("spec.parameters", &spec.parameters, errors);
         if let Some(version) = &spec.version {
             errors.check("spec.version", parameters::major_version(version).map(drop));

@@ -30,6 +30,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::operation::OperationState;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
 use dujiang_types::rule::Verdict;
@@ -37,7 +38,7 @@ use dujiang_types::{DcId, OperationId, Position, Revision};
 
 use super::change::{Decision, change, keep};
 use super::health::is_unusable;
-use super::promotion::{Proof, claims_to_prove, promote};
+use super::promotion::{Proof, claims_to_prove, promote, promote_patiently};
 use super::restored::{UNKNOWN_EPOCH, skips_unknown_epochs};
 use super::{mismatch, unverified};
 use crate::election::{Detached, Unproven, complete, winner};
@@ -508,6 +509,10 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     };
     let mut rules = vec![one_home, nothing_lost];
     rules.extend(seen);
+
+    if memory.is_overloaded(status.epoch) && view.context.timing < TimingProfile::Patient {
+        return promote_patiently(view, &candidate, &reason, proof, rules);
+    }
 
     promote(view, &candidate, reason, proof, rules)
 }

@@ -117,8 +117,9 @@ fn transition(view: &View, memory: &ControllerState, relocation: Option<Relocati
             .unwrap_or_else(|| keep("holding")),
         Phase::Sealing { to } => seal(view, memory, to),
         Phase::Electing => elect(view, memory),
-        Phase::Promoting { from } => reconfigure(view, memory)
-            .or_else(|| start_serving(view))
+        // Requests are held, so a standby that could join the sync set waits until the unit serves.
+        Phase::Promoting { from } => start_serving(view)
+            .or_else(|| reconfigure(view, memory))
             .or_else(|| primary_terminated(view))
             .or_else(|| failed_promotion(view, memory))
             .unwrap_or_else(|| keep(format!("{} is being promoted (from {from})", status.home))),

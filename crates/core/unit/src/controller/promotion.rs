@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::operation::OperationState;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 use dujiang_types::DcId;
@@ -126,6 +127,25 @@ pub(super) fn promote(
         .with_verdicts(verdicts)
         .keeping_home(keeps_home(&view.unit.status, to))
         .decide()
+}
+
+/// Promotes like [`promote`], but with the timing profile `patient`, which ends a series of elections on overloaded
+/// hosts. The unit returns to the platform's profile at its next promotion.
+pub(super) fn promote_patiently(
+    view: &View,
+    to: &DcId,
+    reason: &str,
+    proof: Proof,
+    verdicts: Vec<Verdict>,
+) -> Decision {
+    let reason = format!(
+        "{reason}; leases keep expiring, so the unit uses the timing profile patient until its next move"
+    );
+    let mut decision = promote(view, to, reason, proof, verdicts);
+    if let Decision::Change(change) = &mut decision {
+        change.status.timing = TimingProfile::Patient;
+    }
+    decision
 }
 
 /// Whether the promotion of `to` only restarts the primary in the data center that served last.

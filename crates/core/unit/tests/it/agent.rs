@@ -48,6 +48,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
+        memory_mib: None,
         version: None,
         parameters: [].into(),
         backup_repository: None,

@@ -24,7 +24,10 @@ impl Maintenance {
 
     async fn prepare_to_follow(&self, dc: DcId) -> Result<(), PostgresError> {
         if self.replica.state().open {
-            self.replica.checkpoint().await?;
+            self.replica.write_dirty_buffers().await?;
+        } else {
+            // A standby switches to the new timeline only after it has replayed the old timeline.
+            self.replica.catch_up_replay().await?;
         }
 
         let address = self

@@ -1,12 +1,13 @@
 //! Starts the action that the state machine requests, and handles its result and retries.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_postgres::backup::Repository;
 use dujiang_postgres::{PostgresError, UnprovenPromotion, Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
-use dujiang_types::DcId;
+use dujiang_types::{DcId, Epoch};
 use dujiang_unit::agent::{self, Action, Process};
 use jiff::Timestamp;
 use tokio::time::Instant;
@@ -355,10 +356,8 @@ impl ReplicaTask {
                 self.failed = None;
                 self.error.take_if(|error| error.starts_with(name));
                 self.transition_until = Instant::now() + TRANSITION_WINDOW;
-                if matches!(running.action, Action::Promote { .. }) {
-                    // The promotion wrote the fence, which counts as a successful write probe.
-                    self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
-                    self.probe_at = Instant::now() + self.renew_interval();
+                if let Action::Promote { epoch, .. } = running.action {
+                    self.on_promoted(epoch);
                 }
 
                 match (running.action, outcome) {
@@ -432,6 +431,24 @@ impl ReplicaTask {
         });
     }
 
+    fn on_promoted(&mut self, epoch: Epoch) {
+        // The promotion wrote the fence, which counts as a successful write probe.
+        self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
+        self.probe_at = Instant::now() + self.renew_interval();
+
+        // On an overloaded host, the next observation may time out. The server must count as a primary all the same, or
+        // its lease would not be renewed, and one election would follow another.
+        self.local.process = Process::Primary {
+            epoch,
+            open: false,
+            applied: None,
+            confirmed: None,
+            standbys: BTreeMap::new(),
+            position: None,
+            healthy: true,
+        };
+    }
+
     pub(super) fn set_compatibility(&mut self, compatibility: WalCompatibility) {
         self.local.diverged = compatibility == WalCompatibility::Diverged;
         self.local.wal_removed = compatibility == WalCompatibility::NeedsClone;
@@ -457,8 +474,8 @@ mod tests {
     use crate::maintenance::Maintenance;
     use crate::task::state::TaskContext;
 
-    /// Starts a new task with this record, and returns the history that it reports once it may act.
-    async fn reported_after_restart(dir: &Path, unit: &Unit) -> Option<LossHistory> {
+    /// Starts a new task with this record, and returns the task once it may act.
+    async fn started_task(dir: &Path, unit: &Unit) -> ReplicaTask {
         let settings = fixtures::replica_settings(dir, unit);
         let mut cache = ResourceCache {
             synced: true,
@@ -468,7 +485,7 @@ mod tests {
             .units
             .insert(settings.unit.clone(), Arc::new(unit.clone()));
         let context = TaskContext {
-            resources: watch::channel(cache.clone()).1,
+            resources: watch::channel(cache).1,
             report_now: Arc::default(),
             stopping: watch::channel(false).1,
             is_disk_full: watch::channel(false).1,
@@ -479,13 +496,38 @@ mod tests {
         let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
         handle.set_replica(&replica, &maintenance);
 
-        let mut task = ReplicaTask::new(replica, context, handle.clone());
+        let mut task = ReplicaTask::new(replica, context, handle);
         if !task.persist_epoch() {
             let result = task.persisting.take().unwrap().await;
             task.on_epoch_persisted(result);
         }
         assert!(task.persist_epoch());
-        handle.report(&cache).0.loss_history
+        task
+    }
+
+    async fn reported_after_restart(dir: &Path, unit: &Unit) -> Option<LossHistory> {
+        let task = Box::pin(started_task(dir, unit)).await;
+        let cache = task.context.resources.borrow().clone();
+        task.handle.report(&cache).0.loss_history
+    }
+
+    #[tokio::test]
+    async fn new_primary_renews_its_lease_although_an_observation_times_out() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
+        let unit = fixtures::unit("u", "app", "a", &["a", "b"], &[]);
+        let epoch = unit.status.epoch;
+        let set = unit.status.desired_set().unwrap().clone();
+
+        let mut task = Box::pin(started_task(dir.path(), &unit)).await;
+        task.running = Some(RunningAction {
+            action: Action::Promote { epoch, set },
+            task: tokio::spawn(std::future::pending()),
+        });
+        task.on_action_finished(Ok(Ok(ActionOutcome::Done)));
+        task.on_observed(Ok(Ok(Process::Starting)));
+
+        assert_eq!(agent::renewal(&task.view(Some(&unit))), Some(epoch));
     }
 
     #[tokio::test]

@@ -173,8 +173,11 @@ impl ReplicaTask {
 
             if let Some(unit) = self.unit() {
                 self.replica.set_timing(unit.status.timing);
+                let dc = &self.replica.settings().dc;
+                self.replica.set_remote(!unit.status.is_in_home_region(dc));
             }
 
+            self.update_urgency();
             self.decide().await;
             self.publish();
             if self.is_finished() {

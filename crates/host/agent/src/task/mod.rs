@@ -7,6 +7,7 @@ mod event_loop;
 mod member_names;
 mod probe;
 mod state;
+mod urgency;
 
 pub(crate) use event_loop::spawn;
 pub(crate) use member_names::member_name;

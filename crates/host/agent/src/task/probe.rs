@@ -19,6 +19,8 @@ use crate::actions;
 const FAST_POLL: Duration = Duration::from_millis(25);
 /// Observation interval of a move's target while the controller waits for its replay position.
 const SEAL_POLL: Duration = Duration::from_millis(8);
+/// Observation interval of a new unit's primary. Many units may be created together.
+const CLONE_POLL: Duration = Duration::from_millis(100);
 /// How long a move postpones statistics and configuration checks, which would compete with the move for the CPU.
 const MOVE_DEFERRAL: Duration = Duration::from_secs(1);
 /// How long a standby may fail to stream before the agent checks again whether the standby's WAL is compatible with its
@@ -149,21 +151,36 @@ impl ReplicaTask {
             return self.renew_interval();
         }
 
+        let is_detached = matches!(
+            self.local.process,
+            Process::Standby {
+                upstream: None,
+                receiving: false,
+                position: Some(_),
+                ..
+            }
+        );
         let unit = self.unit();
         match unit.as_ref().map(|unit| &unit.status.phase) {
             _ if self.stale || self.local.process == Process::Starting => FAST_POLL,
             Some(Phase::Sealing { to }) if *to == self.handle.dc => SEAL_POLL,
             // These replicas wait for an event, the next record or the end of the seal, so fast polling would not help.
             Some(Phase::Holding { .. } | Phase::Sealing { .. }) => self.renew_interval(),
+            Some(Phase::Electing) if is_detached => self.renew_interval(),
+            // A new primary waits for its first standby to be cloned.
+            Some(Phase::Initializing) if self.is_primary() => CLONE_POLL,
             _ => FAST_POLL,
         }
     }
 
-    /// Postpones statistics and configuration checks during a move, and makes them due at once during an election.
+    /// Postpones statistics and configuration checks during a move or a promotion, and makes them due at once during an
+    /// election.
     pub(super) fn defer_checks(&mut self) {
         let Some(unit) = self.unit() else { return };
         let at = match unit.status.phase {
-            Phase::Holding { .. } | Phase::Sealing { .. } => Instant::now() + MOVE_DEFERRAL,
+            Phase::Holding { .. } | Phase::Sealing { .. } | Phase::Promoting { .. } => {
+                Instant::now() + MOVE_DEFERRAL
+            }
             Phase::Electing => Instant::now(),
             _ => return,
         };

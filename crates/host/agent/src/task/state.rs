@@ -113,6 +113,10 @@ pub(super) struct ReplicaTask {
     pub(super) stale: bool,
     pub(super) observe_at: Instant,
     pub(super) transition_until: Instant,
+    /// Until when PostgreSQL should have precedence on a busy CPU.
+    pub(super) urgent_until: Instant,
+    /// Whether PostgreSQL has that precedence; `None` until this task has set it.
+    pub(super) is_urgent: Option<bool>,
     pub(super) probing: Background<()>,
     pub(super) probe_at: Instant,
     /// The time before which an observation cannot make statistics or the configuration check due early. This limits
@@ -181,6 +185,8 @@ impl ReplicaTask {
             stale: true,
             observe_at: now,
             transition_until: now + TRANSITION_WINDOW,
+            urgent_until: now,
+            is_urgent: None,
             probing: None,
             probe_at: now,
             expedite_at: now,

@@ -26,6 +26,8 @@ use crate::state::{self, State};
 use crate::{shared_memory, test_promotion};
 
 const RECORD: &str = "copy.json";
+/// The name of the unmasked database within a masked copy that is being made.
+pub(super) const UNMASKED: &str = "unmasked";
 /// A file in the data directory with the Unix time of its last activation. Clones and rewinds copy it with the data.
 pub(super) const ACTIVATED_FILE: &str = "dujiang_activated";
 /// The shared buffers of a copy's server, which are small because a copy serves few sessions.
@@ -140,7 +142,7 @@ impl CopyServer {
     }
 }
 
-fn copies_dir(owner: &Settings) -> PathBuf {
+pub(super) fn copies_dir(owner: &Settings) -> PathBuf {
     owner.dir.join("copies")
 }
 
@@ -149,6 +151,8 @@ pub(super) fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, Po
     let dir = copies_dir(owner).join(name);
     let tuning = Tuning {
         shared_buffers_mb: SHARED_BUFFERS_MB,
+        // The budget is sized for requests, and must not make the checks of a restore fail.
+        memory_mib: None,
         ..owner.tuning
     };
     Ok(Settings {
@@ -188,6 +192,10 @@ pub async fn delete_copy(owner: &Settings, name: &str) -> Result<(), PostgresErr
     let settings = copy_settings(owner, name)?;
     let record = settings.dir.join(RECORD);
     files::remove_file(&record).map_err(file_error("remove", &record))?;
+    Box::pin(test_promotion::remove_copy(copy_settings(
+        &settings, UNMASKED,
+    )?))
+    .await?;
     test_promotion::remove_copy(settings).await
 }
 

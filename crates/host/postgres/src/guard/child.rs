@@ -55,7 +55,9 @@ pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
     if let Some(memory) = spec.memory {
         let bytes = u64::from(memory.process_mib) << 20;
         setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(system("limit the memory"))?;
+    }
 
+    if spec.budget.as_ref().is_some_and(|budget| budget.is_tenant) {
         // The postmaster's children raise their own score, so the kernel kills one of them and not the postmaster.
         // See "Linux Memory Overcommit" in PostgreSQL's manual.
         command

@@ -100,7 +100,7 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
         let _ = writeln!(
             io::stderr(),
             "a process of PostgreSQL was killed for exceeding the memory limit; run fewer large queries at once, or raise the \
-             unit's buffers_mb"
+             unit's memory_mib"
         );
     }
 

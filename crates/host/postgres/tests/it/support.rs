@@ -80,6 +80,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         budget: None,
         tuning: Tuning {
             shared_buffers_mb: 16,
+            memory_mib: None,
             wal_keep_mb: 32,
             slot_keep_mb: 64,
             repair_stall_s: 60,

@@ -85,7 +85,7 @@ pub(crate) fn resource(kind: &str, document: &Value) -> Option<Value> {
         ],
         "Application" => &["spec/data_centers|instances|sdk"],
         "Unit" => &[
-            "spec/application|home|replicas|slots|durability|failure_domain|failover|buffers_mb|version",
+            "spec/application|home|replicas|slots|durability|failure_domain|failover|buffers_mb|memory_mib|version",
             "status/epoch|home|since|operation|forced|version",
             "status/phase/name|from|to",
             "status/placement/*/host|port|evicting",

@@ -71,3 +71,19 @@ fn widens_unconfirmable_sync_set() {
     ];
     assert_eq!(change.status.claims, expected);
 }
+
+#[test]
+fn former_home_gets_time_to_stream_after_a_move() {
+    let mut harness = Harness::serving();
+    harness.assert_waits("serving");
+    harness.advance(2 * harness.timing.member_lost_ms, &[]);
+
+    harness.unit.status.phase = Phase::Promoting { from: dc("a") };
+    harness.unit.status.home = dc("b");
+    harness.unit.status.epoch = Epoch(2);
+    harness.unit.status.claims.push(claim(2, "b", &["a", "c"]));
+    harness.receive("b", primary(2, &set(&["a", "c"], 1), &["c"]));
+
+    harness.assert_enters(&Phase::Serving);
+    harness.assert_waits("serving");
+}

@@ -105,3 +105,36 @@ fn paused_controller_does_not_time_out_a_move() {
     harness.now_ms += 30_000;
     harness.assert_waits("is being sealed");
 }
+
+/// Lets the primary in a lose its lease and win the election. Returns the timing profile of the new primary.
+fn stall_and_reelect(harness: &mut Harness) -> TimingProfile {
+    let epoch = harness.unit.status.epoch.0;
+    let mut report = stopped(epoch, None);
+    report.health.lease_expired = true;
+    harness.receive("a", report);
+    harness.assert_enters(&Phase::Electing);
+
+    let end = at(u32::try_from(epoch + 1).unwrap(), 90);
+    harness.receive("a", detached(epoch + 1, Some(epoch), end));
+    harness.receive("b", detached(epoch + 1, None, end));
+    harness.receive("c", detached(epoch + 1, None, end));
+    harness.assert_enters(&Phase::Promoting { from: dc("a") });
+
+    harness.receive("a", primary(epoch + 1, &set(&["b", "c"], 1), &["b", "c"]));
+    harness.assert_enters(&Phase::Serving).status.timing
+}
+
+#[test]
+fn only_frequent_stalls_lengthen_the_lease() {
+    let mut harness = Harness::serving();
+    for (pause_ms, expected) in [
+        (10_000, TimingProfile::Fast),
+        (10_000, TimingProfile::Fast),
+        (10_000, TimingProfile::Patient),
+        (10_000, TimingProfile::Patient),
+        (120_000, TimingProfile::Fast),
+    ] {
+        harness.advance(pause_ms, &[]);
+        assert_eq!(stall_and_reelect(&mut harness), expected);
+    }
+}
