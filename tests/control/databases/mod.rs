@@ -3,6 +3,7 @@
 mod data_integrity;
 pub(crate) mod imports;
 pub(crate) mod lineage;
+mod masking;
 mod restores;
 mod sequences;
 pub(crate) mod workflows;

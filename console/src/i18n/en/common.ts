@@ -48,6 +48,7 @@ export const messages = {
     infrastructure: 'Infrastructure',
     datacenters: 'Data centers',
     hosts: 'Hosts',
+    maskingpolicies: 'Masking policies',
     migrationsets: 'Schema migrations',
     waves: 'Migration waves',
     lineage: 'Database lineage',

@@ -48,6 +48,7 @@ export const messages = {
     infrastructure: '基础设施',
     datacenters: '数据中心',
     hosts: '主机',
+    maskingpolicies: '脱敏策略',
     migrationsets: '表结构迁移',
     waves: '主机迁移批次',
     lineage: '数据库谱系',

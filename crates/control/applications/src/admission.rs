@@ -247,6 +247,14 @@ fn check_platform_support(
         ));
     }
 
+    let has_standby = |spec: &ApplicationSpec| spec.database_options.standby.is_some();
+    if cluster.is_platform_upgrading() && has_standby(spec) && !old.is_some_and(has_standby) {
+        return Err(ApiError::new(
+            Code::Rejected,
+            "`database.standby` cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
+        ));
+    }
+
     // Version 0.1 ignores these fields. For example, its agents would run a singleton on every host.
     let features = |spec: &ApplicationSpec| {
         [

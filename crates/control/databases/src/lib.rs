@@ -7,6 +7,7 @@ mod admission;
 mod agents;
 mod applied;
 mod catalog;
+mod change_feeds;
 mod conditions;
 mod dependencies;
 pub mod dump_relay;
@@ -20,6 +21,7 @@ mod import_source;
 mod keys;
 mod lineage;
 mod lineage_objects;
+mod masking;
 mod platform_restore;
 mod reconciliation;
 mod recorder;
@@ -35,6 +37,7 @@ use std::sync::Arc;
 use dujiang_control_core::Extensions;
 use dujiang_control_core::controller::Settings;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
+use dujiang_database::masking::MaskingPolicySpec;
 
 pub use agents::schema_states;
 pub use applied::check_migration_change;
@@ -49,6 +52,7 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     extensions.state(keys);
     extensions.kinds.register::<DatabaseSpec>();
     extensions.kinds.register::<BackupSpec>();
+    extensions.kinds.register::<MaskingPolicySpec>();
     extensions
         .admission
         .push(Box::new(admission::AppliedMigrations));
@@ -61,6 +65,7 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     handlers::routes(&mut extensions.routes);
     extensions.record::<applied::Checksums>(dujiang_control_core::cache::APPLIED_MIGRATIONS_PREFIX);
     health::routes(&mut extensions.routes);
+    masking::routes(&mut extensions.routes);
     import_source::routes(&mut extensions.routes);
     dump_relay::routes(&mut extensions.routes);
     extensions.state(dump_relay::DumpRelays::default());
@@ -83,6 +88,10 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     extensions.controller(Settings::new("logical-replication"), |_| {
         replication::ReplicationMonitor::default()
     });
+    extensions
+        .admission
+        .push(Box::new(change_feeds::FeedAdmission));
+    extensions.controller(Settings::new("change-feeds"), |_| change_feeds::FeedMonitor);
     extensions.controller(Settings::new("integrity-metrics"), |_| {
         dependencies::IntegrityMetrics
     });

@@ -6,7 +6,7 @@ use dujiang_control_core::Cluster;
 use dujiang_pki::{ApplicationKeys, KeyStore, Keyring, RootKeys};
 use dujiang_types::keys::KeyName;
 use dujiang_types::versioned_secret::VersionedSecret;
-use dujiang_types::{ObjectMeta, UnitId};
+use dujiang_types::{ObjectMeta, Scope, Secret, UnitId};
 use tokio::sync::watch;
 
 /// The capability to derive the credentials that assignments carry to hosts.
@@ -65,6 +65,15 @@ impl KeySnapshot {
         let subject = UnitId::new("volumes").expect("the name is valid");
         self.keyring()
             .passwords(&subject, &format!("backup of {volume_uid}"))
+    }
+
+    /// The key that scrambles the data copied into `environment`; `None` if that version of the platform secret is gone.
+    pub(crate) fn masking_key(&self, environment: &Scope, secret_version: u32) -> Option<Secret> {
+        let subject = UnitId::new("masking").expect("the name is valid");
+        let keys = self
+            .keyring()
+            .passwords(&subject, &format!("copies in {environment}"));
+        keys.get(secret_version).map(|key| key.value.clone())
     }
 
     /// The secret that the servers of the object store share.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cache::CacheRoute;
+use crate::change_feed::FeedBinding;
 use crate::member_set::{MemberSetStatus, ServiceBinding};
 use crate::protocol::Certificate;
 use crate::workload::JobSpec;
@@ -18,6 +19,8 @@ use crate::workload::JobSpec;
 pub const DRAIN_SESSION_NAME: &str = "dujiang-drain";
 /// The `application_name` of a sidecar's own sessions, which never abort a move.
 pub const SIDECAR_SESSION_NAME: &str = "dujiang-sidecar";
+/// What a program appends to its user name to get a session on a standby. No application's name has an underscore.
+pub const STANDBY_USER_SUFFIX: &str = "_standby";
 
 /// The port of a Pod on which the sidecar accepts the kubelet's liveness probes. The sidecar stops accepting probes
 /// when the application's program is hung.
@@ -78,6 +81,10 @@ pub struct Bindings {
     /// The services that the application uses, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uses: BTreeMap<String, ServiceBinding>,
+    /// The change feeds that the application consumes. A local run gets none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>)]
+    pub feeds: Vec<FeedBinding>,
 }
 
 /// Response to `POST /v1/applications/{name}/bindings`: what `dujiang app run` needs to act as an instance.
@@ -131,6 +138,21 @@ pub struct DatabaseRoute {
     pub address: SocketAddr,
     /// The unit's slots. The database's fence compares these slots with the slots that it admits.
     pub slots: Vec<SlotRange>,
+    /// The standbys that the application may read, the preferred one first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyRoute>,
+}
+
+/// The location of a standby that an application may read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StandbyRoute {
+    /// The standby's data center, which the standby's certificate must name.
+    pub dc: DcId,
+    /// Where the standby accepts connections.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+    /// How far a standby may be behind its primary when a transaction starts, from 5 to 3600 seconds.
+    pub max_lag_s: u32,
 }
 
 /// Builds a string that identifies the content of a host's cache: the host's name, and each unit whose primary is on
@@ -202,19 +224,19 @@ impl Ports {
             services,
             ..
         } = self;
+        let standby_user = format!("{name}{STANDBY_USER_SUFFIX}");
+        let url = |user: &str| format!("postgresql://{user}:{token}@127.0.0.1:{database}/{name}");
+        let jdbc_url = |user: &str| {
+            format!("jdbc:postgresql://127.0.0.1:{database}/{name}?user={user}&password={token}")
+        };
+
         let variables = [
             ("HOST", "127.0.0.1".to_owned()),
             ("PORT", program.to_string()),
-            (
-                "DATABASE_URL",
-                format!("postgresql://{name}:{token}@127.0.0.1:{database}/{name}"),
-            ),
-            (
-                "JDBC_DATABASE_URL",
-                format!(
-                    "jdbc:postgresql://127.0.0.1:{database}/{name}?user={name}&password={token}"
-                ),
-            ),
+            ("DATABASE_URL", url(name)),
+            ("JDBC_DATABASE_URL", jdbc_url(name)),
+            ("DATABASE_STANDBY_URL", url(&standby_user)),
+            ("JDBC_DATABASE_STANDBY_URL", jdbc_url(&standby_user)),
             ("REDIS_URL", format!("redis://:{token}@127.0.0.1:{cache}")),
             ("PGHOST", "127.0.0.1".to_owned()),
             ("PGPORT", database.to_string()),

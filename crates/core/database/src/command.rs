@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 use crate::health::HealthProbe;
 use crate::import::ImportCommand;
 use crate::lineage::BackupSource;
+use crate::masking::Masking;
 pub use crate::publisher::Publisher;
 use crate::reconciliation::{Peer, Reconciliation};
 use crate::series::RecoveryTarget;
@@ -57,6 +58,22 @@ pub enum Command {
         /// The operation, by which a repeated command recognizes its own copy.
         operation: String,
     },
+    /// Like `Restore`, but the copy has only masked data. This is a command of its own, because an agent that ignored an
+    /// unknown field of `Restore` would make an unmasked copy.
+    RestoreMasked {
+        /// The copy's name.
+        copy: String,
+        /// The location and credentials of the series of backups to restore.
+        source: Box<BackupSource>,
+        /// The point up to which the copy is restored.
+        target: RecoveryTarget,
+        /// The operation, by which a repeated command recognizes its own copy.
+        operation: String,
+        /// The rules and their key.
+        masking: Box<Masking>,
+    },
+    /// Returns each `Table` of the primary that needs masking rules.
+    ListMaskableTables,
     /// Starts a restored copy's server so that agents can write to it. Returns the `WritableCopy`.
     OpenWritableCopy {
         /// The copy's name.
@@ -219,7 +236,8 @@ impl Command {
         match self {
             Self::ReadSeries { source }
             | Self::DeleteSeries { source, .. }
-            | Self::Restore { source, .. } => Some(source.as_mut()),
+            | Self::Restore { source, .. }
+            | Self::RestoreMasked { source, .. } => Some(source.as_mut()),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@ pub mod health;
 pub mod import;
 pub mod kinds;
 pub mod lineage;
+pub mod masking;
 pub mod operation;
 mod publisher;
 pub mod reconciliation;

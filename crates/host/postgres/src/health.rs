@@ -23,7 +23,19 @@ impl Replica {
     /// Observes PostgreSQL like [`Replica::observe`], and checks the result against earlier observations for damage. A
     /// standby that has lost WAL is reported without a position. Updates [`Replica::health`].
     pub async fn inspect(&self) -> Result<Process, PostgresError> {
-        let mut process = self.observe().await?;
+        let process = self.record_observation(self.observe().await?);
+
+        // Observations are frequent during a move or a failover, which is when replay must not wait.
+        if let Process::Standby { streaming, .. } = process
+            && let Err(error) = Box::pin(self.unblock_replay(streaming)).await
+        {
+            tracing::warn!(unit = %self.settings.unit, error = error.chain(), "cannot end the queries that block replay");
+        }
+
+        Ok(process)
+    }
+
+    fn record_observation(&self, mut process: Process) -> Process {
         let ended = matches!(process, Process::Stopped { .. });
         let log = if ended {
             self.log_tail()
@@ -51,7 +63,7 @@ impl Replica {
 
         monitor.detector.observe(&mut process, now_ms);
         monitor.replay = monitor.measure_replay(&process, now_ms);
-        Ok(process)
+        process
     }
 
     /// The replica's health: damage and WAL replay as of the last [`Replica::inspect`], and past rebuilds. The field

@@ -16,6 +16,10 @@ pub(crate) struct Monitor {
     pub(crate) log_from: Option<u64>,
     pub(crate) mode: ReplayMode,
     pub(crate) replay: Option<Replay>,
+    /// Whether replay waits for a query, because of a recovery conflict.
+    pub(crate) is_replay_blocked: bool,
+    /// Whether the replica is known to be outside its primary's region.
+    pub(crate) is_remote: bool,
     /// A WAL position that was received but not yet replayed, and when it was first seen, in milliseconds of
     /// `CLOCK_BOOTTIME`. The time since then is the replay lag. `None` if no WAL is waiting.
     pub(crate) waiting: Option<(Lsn, u64)>,
@@ -38,6 +42,9 @@ impl Monitor {
                 .and_then(|count| count.parse().ok())
                 .unwrap_or(0),
         );
+        self.is_replay_blocked = column("startup_waits_for").is_some_and(|event| {
+            event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&event)
+        });
         self.mode = match (column("replay_paused"), column("replay_delay")) {
             (Some("t"), _) => ReplayMode::Paused,
             (_, Some("0") | None) => ReplayMode::Running,

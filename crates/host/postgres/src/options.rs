@@ -115,6 +115,15 @@ impl Replica {
         statements.concat()
     }
 
+    /// SQL for a superuser that drops all of the application's objects, before the schema of another database is copied.
+    pub(crate) fn drop_objects_sql(&self) -> String {
+        let app = identifier(self.settings.application.as_str());
+        format!(
+            "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
+            self.read_only_privileges_sql()
+        )
+    }
+
     /// SQL that creates the publisher's declared roles on this server, including roles that are no longer declared.
     /// Objects that those roles still own from an earlier copy are reassigned to the application.
     pub(crate) async fn copy_roles_sql(

@@ -85,6 +85,8 @@ impl Replica {
             ..self.state()
         };
         self.apply_set(&session, &state).await?;
+        // The new configuration admits no further reader, and the existing readers must not become able to write.
+        self.end_standby_sessions(&session, "true").await?;
 
         let pg_wal = self.pg_wal();
         for placeholder in wal::write_placeholders(&pg_wal, timeline)

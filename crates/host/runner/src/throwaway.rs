@@ -273,12 +273,21 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             self.run(&program("psql"), &args)?;
         }
 
+        self.set_database_urls(&port, password);
+        Ok(())
+    }
+
+    /// A build has no standby, so all URLs lead to the same server.
+    fn set_database_urls(&mut self, port: &str, password: &str) {
         let jdbc_url =
             format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}");
         let url = format!("postgresql://app:{password}@127.0.0.1:{port}/postgres");
-        self.env
-            .extend([("DATABASE_URL", url), ("JDBC_DATABASE_URL", jdbc_url)]);
-        Ok(())
+        self.env.extend([
+            ("DATABASE_STANDBY_URL", url.clone()),
+            ("JDBC_DATABASE_STANDBY_URL", jdbc_url.clone()),
+            ("DATABASE_URL", url),
+            ("JDBC_DATABASE_URL", jdbc_url),
+        ]);
     }
 
     fn command(&self, program: &str, args: &[&str]) -> Command {

@@ -58,6 +58,8 @@ pub(crate) struct Context {
     pub(crate) registrations: Mutex<Registrations>,
     /// The number of refused requests of the program's Nacos clients.
     pub(crate) nacos_errors: Counter,
+    /// The number of read-only sessions that found no fresh standby, or that their standby has ended.
+    pub(crate) standby_errors: Counter,
     pub(crate) routes: watch::Sender<Routes>,
     pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
     /// Notified when a replication check has proven new commits. It wakes the outbox relays, because a commit may have
@@ -99,6 +101,7 @@ impl Context {
             callees: watch::Sender::default(),
             registrations: Mutex::default(),
             nacos_errors: Counter::default(),
+            standby_errors: Counter::default(),
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
             commits: Notify::new(),

@@ -165,7 +165,8 @@ impl Upstream {
         let client = ProgramClient::new(network.clone(), port);
         let probe = template.probe.clone();
         let metrics_path = template.metrics.clone();
-        let metrics = Metrics::new(is_in_pod, context.nacos_errors.clone());
+        let metrics = Metrics::new(is_in_pod, context.nacos_errors.clone())
+            .with_standby_errors(context.standby_errors.clone());
 
         Self(Arc::new(Inner {
             dubbo: DubboClient::new(context.clone(), network.clone(), is_in_pod),

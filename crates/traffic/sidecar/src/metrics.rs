@@ -19,6 +19,7 @@ pub(crate) struct Metrics {
     /// The numbers of responses by status class: index 0 counts 1xx, and index 4 counts 5xx.
     responses: [Counter; 5],
     nacos_errors: Counter,
+    standby_errors: Counter,
     /// Whether the sidecar runs in a Pod. There, every visible process belongs to the instance; elsewhere, only the
     /// sidecar's descendants do.
     is_in_pod: bool,
@@ -30,6 +31,13 @@ impl Metrics {
             nacos_errors,
             is_in_pod,
             ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_standby_errors(self, standby_errors: Counter) -> Self {
+        Self {
+            standby_errors,
+            ..self
         }
     }
 
@@ -62,7 +70,13 @@ impl Metrics {
         );
         nacos_errors.add(Vec::new(), self.nacos_errors.get() as f64);
 
-        vec![responses, cpu, nacos_errors]
+        let mut standby_errors = MetricFamily::counter(
+            "dujiang_sidecar_standby_errors",
+            "Read-only sessions that found no fresh standby, or that their standby has ended",
+        );
+        standby_errors.add(Vec::new(), self.standby_errors.get() as f64);
+
+        vec![responses, cpu, nacos_errors, standby_errors]
     }
 
     fn cpu_ticks(&self) -> u64 {

@@ -333,7 +333,7 @@ async fn restored_data_stays_within_its_tenant_and_zone() {
     for (source, code, expected) in [
         ("emeishan/web/dev/web", 403, "databases.transfer"),
         ("emeishan/web/dev/missing", 403, "databases.transfer"),
-        ("emei/web/prod/web", 409, "different zones"),
+        ("emei/web/prod/web", 409, "has no MaskingPolicy"),
         ("web", 409, "same environment"),
         // This request is permitted, but the application has no backups.
         ("emei/web/test/web", 409, "no database served"),
@@ -344,6 +344,16 @@ async fn restored_data_stays_within_its_tenant_and_zone() {
             "{source}: {text}"
         );
     }
+
+    let into_production = "/v1/operations?scope=emei/web/prod";
+    let (_, text) = send(
+        &li,
+        Method::POST,
+        into_production,
+        &restore("emei/web/dev/web"),
+    )
+    .await;
+    assert!(text.contains("different zones"), "{text}");
 
     let by_staff = server
         .request(Method::POST, path)

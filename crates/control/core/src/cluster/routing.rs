@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dujiang_api::Kind as _;
 use dujiang_api::backend::EXTERNAL_SYSTEMS;
-use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::bindings::{DatabaseRoute, StandbyRoute};
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
@@ -121,7 +121,40 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
         dc: status.home.clone(),
         address,
         slots: unit.spec.slots.clone(),
+        standbys: standby_routes(cache, unit),
     })
+}
+
+/// Returns the standbys that the unit's application may read. Standbys in another region come first, because they are the
+/// last to confirm a commit or to be promoted.
+fn standby_routes(cache: &ResourceCache, unit: &Unit) -> Vec<StandbyRoute> {
+    let application = cache.applications.get(&unit.spec.application);
+    let Some(options) =
+        application.and_then(|application| application.spec.database_options.standby)
+    else {
+        return Vec::new();
+    };
+
+    let status = &unit.status;
+    let standbys = status
+        .placement
+        .iter()
+        .filter(|(dc, _)| **dc != status.home);
+    let mut routes: Vec<StandbyRoute> = standbys
+        .filter_map(|(dc, placement)| {
+            Some(StandbyRoute {
+                dc: dc.clone(),
+                address: cache
+                    .hosts
+                    .get(&placement.host)?
+                    .spec
+                    .socket(placement.port),
+                max_lag_s: options.max_lag_s,
+            })
+        })
+        .collect();
+    routes.sort_by_key(|route| status.is_in_home_region(&route.dc));
+    routes
 }
 
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {

@@ -185,6 +185,12 @@ impl Workflow for RestoreApplicationWorkflow {
         request.check_reports(&ctx.cluster)?;
 
         let mut summary = vec![restore_checks::summary(params)];
+        if let Some(masking) = &request.masking {
+            let generation = masking.generation;
+            summary.push(format!(
+                "the data is masked by the source's policy, now at generation {generation}"
+            ));
+        }
         summary.extend(files);
         Ok(Admission::new(summary.join("; ")).approval(APPROVAL_TTL))
     }
@@ -195,6 +201,7 @@ impl Workflow for RestoreApplicationWorkflow {
         }
 
         let request = Box::pin(restore_checks::validate(cluster, params)).await?;
+        request.check_masking(cluster).await?;
         Box::pin(request.check_repositories(cluster)).await?;
         Ok(Vec::new())
     }
@@ -237,6 +244,7 @@ impl Workflow for RestoreApplicationWorkflow {
 
         if step == RestoreStep::Plan {
             let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
+            request.check_masking(&ctx.cluster).await?;
             let copy = derived_name("restore", operation.id());
             return Box::pin(request.plan(ctx, operation, copy, state)).await;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::Target;
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::platform::{Application, ApplicationSpec, DEV_TEST};
 use dujiang_api::publication::SubscriptionSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::audit::also_audit_in;
@@ -25,6 +25,7 @@ use dujiang_types::{AppId, Scope, UnitId};
 use super::restore_steps::{Request, check_former_hosts, owners};
 use super::steps::check_unlinked;
 use crate::lineage;
+use crate::masking::MaskingVersion;
 
 /// Resolves the reference to a restore's source application, relative to the scope of `target`. Returns the source's
 /// scope and id.
@@ -103,10 +104,14 @@ fn reaches_outside(cache: &ResourceCache, environment: &Scope) -> bool {
 }
 
 /// Returns the application whose backups are restored: the request's `source`, or else the target application itself.
-/// Fails unless the source's data may be copied into the target application.
-pub(super) async fn source(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<AppId> {
+/// Fails unless the source's data may be copied into the target application. Data that enters the dev/test zone comes
+/// with its masking.
+pub(super) async fn source(
+    cluster: &Cluster,
+    params: &RestoreApplication,
+) -> ApiResult<(AppId, Option<MaskingVersion>)> {
     let Some(reference) = &params.source else {
-        return Ok(params.application.clone());
+        return Ok((params.application.clone(), None));
     };
 
     let target = cluster
@@ -122,8 +127,8 @@ pub(super) async fn source(cluster: &Cluster, params: &RestoreApplication) -> Ap
         "they are in the same environment, whose services the copy could call; choose another one"
     } else if origin.scope().tenant() != target.scope().tenant() {
         "they belong to different tenants"
-    } else if origin_zone != target_zone {
-        "they are in different zones, and nothing is masked; use an environment in the same zone"
+    } else if origin_zone != target_zone && target_zone.as_deref() != Some(DEV_TEST) {
+        "they are in different zones; use an environment in the same zone, or in the dev/test zone for a masked copy"
     } else if origin.spec.sdk != target.spec.sdk {
         "only one of them uses the SDK; deploy the same program"
     } else if reaches_outside(&cluster.unguarded_snapshot(), target.scope()) {
@@ -131,7 +136,10 @@ pub(super) async fn source(cluster: &Cluster, params: &RestoreApplication) -> Ap
     } else if params.only.is_some() {
         "one unit would not agree with the others; restore all units"
     } else {
-        return AppId::new(id).map_err(ApiError::internal);
+        let id = AppId::new(id).map_err(ApiError::internal)?;
+        let masking = (origin_zone != target_zone)
+            .then(|| MaskingVersion::current(cluster, &id, target.scope()));
+        return Ok((id, masking.transpose()?));
     };
 
     Err(rejected(format!(
@@ -148,7 +156,7 @@ pub(super) async fn validate(cluster: &Cluster, params: &RestoreApplication) -> 
         .require::<ApplicationSpec>(params.application.as_str())
         .await?;
     let name = application.name();
-    let origin = source(cluster, params).await?;
+    let (origin, masking) = source(cluster, params).await?;
 
     if application.metadata.deleted_at.is_some() {
         return Err(rejected(format!(
@@ -196,6 +204,7 @@ pub(super) async fn validate(cluster: &Cluster, params: &RestoreApplication) -> 
         },
         time: params.time,
         reads_replaced: !is_clone && !params.without_replaced,
+        masking,
         units,
         live,
     })

@@ -173,6 +173,7 @@ async fn validate(cluster: &Cluster, id: &UnitId) -> ApiResult<Request> {
         purpose: Purpose::Test,
         time: None,
         reads_replaced: false,
+        masking: None,
         units,
         live: Vec::new(),
     })

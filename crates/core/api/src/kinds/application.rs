@@ -417,6 +417,11 @@ fn validate_database(
     let options = &new.spec.database_options;
     options.validate("spec.database_options", errors);
     errors.require(
+        options.standby.is_none() || !new.spec.sdk,
+        "spec.database_options.standby",
+        "needs a sidecar, which an application on the SDK does not have",
+    );
+    errors.require(
         old.is_none_or(|old| old.spec.database_options.locale == options.locale) || others.find::<UnitSpec>(new.id()).is_empty(),
         "spec.database_options.locale",
         "cannot change, because the database's indexes are sorted by it; use COLLATE on a column instead",

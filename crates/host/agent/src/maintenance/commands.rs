@@ -7,7 +7,9 @@ use std::time::Duration;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
 use dujiang_database::series::BackupType;
-use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy, restore};
+use dujiang_postgres::backup::{
+    Archiver, CopyServer, Repository, delete_copy, restore, restore_masked,
+};
 use dujiang_postgres::reconciliation::ReplicaReconciler;
 use dujiang_postgres::{Import, LogicalReplication, PostgresError, exchange};
 use dujiang_service::lock;
@@ -67,6 +69,20 @@ impl Maintenance {
                 self.refresh_copies().await;
                 json!(restored)
             }
+            Command::RestoreMasked {
+                copy,
+                source,
+                target,
+                operation,
+                masking,
+            } => {
+                let restored =
+                    restore_masked(&self.replica, &copy, &operation, &source, &target, &masking)
+                        .await?;
+                self.refresh_copies().await;
+                json!(restored)
+            }
+            Command::ListMaskableTables => json!(self.replica.maskable_tables().await?),
             Command::OpenWritableCopy { copy, origin } => {
                 let server = Box::pin(self.open_writable(&copy)).await?;
                 json!(Box::pin(server.inspect(&origin)).await?)
@@ -124,6 +140,7 @@ impl Maintenance {
             Command::DeleteCopy { copy: name, .. } => {
                 self.cancel_jobs(|command| match command {
                     Command::Restore { copy, .. }
+                    | Command::RestoreMasked { copy, .. }
                     | Command::OpenCopy { copy }
                     | Command::CheckIntegrity { copy }
                     | Command::OpenWritableCopy { copy, .. }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dujiang_database::lineage::BackupSource;
+use dujiang_database::masking::Masking;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series, WalGap};
 use dujiang_service::files;
@@ -85,6 +86,40 @@ pub async fn restore(
     source: &BackupSource,
     target: &RecoveryTarget,
 ) -> Result<DatabaseCopy, PostgresError> {
+    Box::pin(create_copy(replica, name, operation, source, target, None)).await
+}
+
+/// Like [`restore`], but the copy is a new database that has never held an unmasked value.
+///
+/// # Errors
+/// Also if a column has no rule, or the masked rows violate a constraint.
+pub async fn restore_masked(
+    replica: &Arc<Replica>,
+    name: &str,
+    operation: &str,
+    source: &BackupSource,
+    target: &RecoveryTarget,
+    masking: &Masking,
+) -> Result<DatabaseCopy, PostgresError> {
+    Box::pin(create_copy(
+        replica,
+        name,
+        operation,
+        source,
+        target,
+        Some(masking),
+    ))
+    .await
+}
+
+async fn create_copy(
+    replica: &Arc<Replica>,
+    name: &str,
+    operation: &str,
+    source: &BackupSource,
+    target: &RecoveryTarget,
+    masking: Option<&Masking>,
+) -> Result<DatabaseCopy, PostgresError> {
     let mut owner = replica.settings.clone();
     let _running = RUNNING.acquire().await;
     match list_copies(&owner)?
@@ -113,13 +148,27 @@ pub async fn restore(
         .installation
         .matching(Some(&source.version), &dir)
         .await?;
-    let _reservation = Reservation::new(&owner.dir, backup.bytes)?;
+    let databases = if masking.is_some() { 2 } else { 1 };
+    let _reservation = Reservation::new(&owner.dir, databases * backup.bytes)?;
 
     let create = async {
         let mut server = CopyServer::new(&owner, name).await?;
-        let recovery = repository.recover(&server, source, part, backup, target);
-        let timeline = Box::pin(recovery).await?;
-        Box::pin(server.adapt_to_host()).await?;
+        let repository = &repository;
+        let timeline = if let Some(masking) = masking {
+            server.allow_extensions(&owner).await?;
+            let recover = |original: CopyServer| async move {
+                repository
+                    .recover(&original, source, part, backup, target)
+                    .await?;
+                Ok(original)
+            };
+            Box::pin(server.fill_masked(masking, recover)).await?
+        } else {
+            let recovery = repository.recover(&server, source, part, backup, target);
+            let timeline = Box::pin(recovery).await?;
+            Box::pin(server.adapt_to_host()).await?;
+            timeline
+        };
         let record = DatabaseCopy {
             name: name.to_owned(),
             operation: Some(operation.to_owned()),

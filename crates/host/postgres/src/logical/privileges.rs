@@ -35,7 +35,7 @@ fn statements(rows: &[SimpleQueryRow], column: usize) -> SchemaObjects {
 
 /// Gives the subscriber's objects the same owners and privileges as on the publisher. The subscriber's session must be
 /// a superuser's.
-pub(super) async fn copy_privileges(
+pub(crate) async fn copy_privileges(
     publisher: &Session,
     subscriber: &Session,
 ) -> Result<(), PostgresError> {

@@ -29,6 +29,7 @@ async fn declarations_grant_no_existing_privilege() {
         ctype: None,
         durability: None,
         size_mib: None,
+        standby: None,
         extensions: ["pg_trgm".to_owned()].into(),
         roles: roles.map(str::to_owned).into(),
     };
@@ -74,6 +75,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
         ctype: None,
         durability: None,
         size_mib: None,
+        standby: None,
         extensions: ["citext".to_owned()].into(),
         roles: ["clerk".to_owned()].into(),
     };

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use dujiang_api::bindings::STANDBY_USER_SUFFIX;
+use dujiang_api::change_feed::USER_PREFIX as FEED_USER_PREFIX;
 use dujiang_service::lock;
 use dujiang_types::validation::join;
 use dujiang_types::{Epoch, UnitId};
@@ -16,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::barrier::Barrier;
 use super::cancellation::{Backend, CancelTargets, Registration};
+use super::feed;
 use super::forecast::Forecast;
 use super::protocol::{
     ENCRYPTION_REFUSED, STATUS_IDLE, authentication, backend, frontend, sqlstate,
@@ -24,6 +27,7 @@ use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
 use super::session_state::{ObservedState, not_restored};
 use super::snapshot::ProvenSnapshot;
+use super::standby::StandbySession;
 use super::wire::{
     CANCEL_REQUEST, Fatal, GSS_REQUEST, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid,
     strings,
@@ -61,6 +65,7 @@ struct Endpoint {
     /// check starts. Snapshots outlive barriers, because some programs open a new connection for every request.
     snapshots: Mutex<HashMap<UnitId, (Primary, ProvenSnapshot)>>,
     cancel_targets: CancelTargets,
+    feed_provers: feed::Provers,
 }
 
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
@@ -69,6 +74,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
         barriers: Mutex::default(),
         snapshots: Mutex::default(),
         cancel_targets: CancelTargets::default(),
+        feed_provers: feed::Provers::default(),
     });
     accept(listener, |stream| endpoint.clone().serve_client(stream)).await;
 }
@@ -106,10 +112,17 @@ impl Startup {
         startup
     }
 
+    fn wants_standby(&self, role: &str) -> bool {
+        self.user.strip_suffix(STANDBY_USER_SUFFIX) == Some(role)
+    }
+
     /// Rejects a client that asks for another role or for a replication connection, rather than silently giving it an
     /// ordinary session of `role`.
     fn check(&self, role: &str) -> Result<(), Fatal> {
-        if self.user != role {
+        if self.user.starts_with(FEED_USER_PREFIX) {
+            return Ok(());
+        }
+        if self.user != role && !self.wants_standby(role) {
             return Err(Fatal::new(
                 sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
                 format!(
@@ -146,6 +159,25 @@ fn backend(primary: &Primary, session: &ServerSession) -> Backend {
         server: primary.location.address,
         key: session.key.clone(),
     }
+}
+
+/// Queues `AuthenticationOk`, `ParameterStatus`, `BackendKeyData` and `ReadyForQuery` for a new client.
+fn complete_login(
+    client: &mut ClientSession,
+    server: &ServerSession,
+    registration: &Registration<'_>,
+) {
+    client.sendable.unsplit(frame(
+        Some(backend::AUTHENTICATION),
+        &authentication::OK.to_be_bytes(),
+    ));
+    client.sendable.extend_from_slice(&server.parameters);
+    client
+        .sendable
+        .unsplit(frame(Some(backend::BACKEND_KEY_DATA), &registration.key()));
+    client
+        .sendable
+        .unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
 }
 
 /// Resolves when a client cancels a statement that a move is holding, which must then not run on the next primary.
@@ -193,6 +225,19 @@ impl Endpoint {
         let Some(startup) = startup? else {
             return Ok(());
         };
+        if startup.user.starts_with(FEED_USER_PREFIX) {
+            let login = feed::Login {
+                user: &startup.user,
+                database: &startup.database,
+                is_replication: startup.is_replication,
+                options: &startup.options,
+            };
+            let session = feed::serve(&self.context, &self.feed_provers, login, &mut client.stream);
+            return Box::pin(session).await;
+        }
+        if startup.wants_standby(&self.context.name) {
+            return Box::pin(self.run_standby_session(client, &startup)).await;
+        }
         let mut routes = self.context.routes.subscribe();
 
         let (mut barrier, mut server, registration) = loop {
@@ -206,18 +251,7 @@ impl Endpoint {
             }
         };
 
-        // AuthenticationOk, ParameterStatus, BackendKeyData and ReadyForQuery.
-        client.sendable.unsplit(frame(
-            Some(backend::AUTHENTICATION),
-            &authentication::OK.to_be_bytes(),
-        ));
-        client.sendable.extend_from_slice(&server.parameters);
-        client
-            .sendable
-            .unsplit(frame(Some(backend::BACKEND_KEY_DATA), &registration.key()));
-        client
-            .sendable
-            .unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
+        complete_login(client, &server, &registration);
 
         loop {
             let end = relay(
@@ -246,6 +280,56 @@ impl Endpoint {
             client.state = state;
             registration.set_backend(Some(backend(&barrier.primary, &server)));
         }
+    }
+
+    /// Serves a read-only client, and keeps the client attached to a fresh standby.
+    async fn run_standby_session(
+        &self,
+        client: &mut ClientSession,
+        startup: &Startup,
+    ) -> Result<(), Fatal> {
+        let unit = self.unit(&startup.database).await?;
+        let open = || Box::pin(StandbySession::open(&self.context, &unit, &startup.options));
+        let (mut session, registration) = loop {
+            let session = open().await?;
+            match self.cancel_targets.register(session.backend()) {
+                Some(registration) => break (session, registration),
+                None => session.server.close().await,
+            }
+        };
+        complete_login(client, &session.server, &registration);
+
+        while Box::pin(session.relay(&self.context, client, &self.cancel_targets)).await?
+            == End::Released
+        {
+            registration.set_backend(None);
+            let mut state = std::mem::take(&mut client.state);
+            let mut old = session.server;
+            let moved = async {
+                let saved = timeout(EXCHANGE_TIMEOUT, state.save(&mut old))
+                    .await
+                    .map_err(|_| not_restored("the old standby did not respond"))??;
+                old.close().await;
+
+                let mut new = open().await?;
+                timeout(HOLD_TIMEOUT, state.restore(&saved, &mut new.server))
+                    .await
+                    .map_err(|_| not_restored("the new standby did not respond"))?
+                    .map_err(|error| not_restored(&error.message))?;
+                Ok::<_, Fatal>(new)
+            };
+
+            session = tokio::select! {
+                biased;
+                error = cancelled_while_held(client, &registration) => return Err(error),
+                moved = Box::pin(moved) => moved?,
+            };
+            client.state = state;
+            registration.set_backend(Some(session.backend()));
+        }
+
+        let _ = timeout(EXCHANGE_TIMEOUT, session.server.close()).await;
+        Ok(())
     }
 
     /// Closes an idle server session, and opens a session with the same settings and prepared statements on the unit's

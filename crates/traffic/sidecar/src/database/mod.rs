@@ -7,6 +7,7 @@
 mod barrier;
 mod cancellation;
 mod endpoint;
+mod feed;
 mod forecast;
 mod outbox;
 mod proof;
@@ -16,6 +17,7 @@ mod relay;
 mod server;
 mod session_state;
 mod snapshot;
+mod standby;
 mod tracker;
 mod wire;
 

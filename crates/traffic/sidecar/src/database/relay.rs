@@ -18,7 +18,7 @@ use super::wire::{Fatal, Message, fill};
 use crate::context::Routes;
 
 /// The backpressure limit: reading from one side pauses while this many bytes wait to be written to the other side.
-const BUFFERED_BYTES_MAX: usize = 64 << 10;
+pub(super) const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 /// The program's connection to the sidecar's database endpoint, with its buffers and tracked session state. It stays
 /// open when a move replaces the session on the server.
@@ -191,7 +191,7 @@ fn has_ended(routes: &Routes, primary: &Primary) -> bool {
         .is_none_or(|route| route.epoch != primary.epoch)
 }
 
-fn is_fatal(error: &[u8]) -> bool {
+pub(super) fn is_fatal(error: &[u8]) -> bool {
     super::wire::strings(error).any(|field| field == b"VFATAL" || field == b"VPANIC")
 }
 
@@ -215,7 +215,7 @@ fn unknown_outcome(cause: &str) -> Fatal {
 }
 
 /// Writes some bytes, and flushes once all are written. Returns whether there is more to do. Cancel-safe.
-async fn write_some(
+pub(super) async fn write_some(
     stream: &mut (impl AsyncWrite + Unpin),
     bytes: &mut BytesMut,
 ) -> io::Result<bool> {

@@ -1,6 +1,7 @@
 //! Opens fenced sessions on a primary, with the application's certificate and password.
 
 use std::io;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use dujiang_api::bindings::{DRAIN_SESSION_NAME, DatabaseRoute};
 use dujiang_pki::{AGENT_DATABASE_ROLE, Connector};
 use dujiang_types::ids::multirange;
-use dujiang_types::{Epoch, UnitId};
+use dujiang_types::{DcId, Epoch, UnitId};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -40,7 +41,11 @@ impl Primary {
         Some(Self {
             unit: unit.clone(),
             epoch: route.epoch,
-            location: route.database.clone()?,
+            // A change of the standbys does not make this another primary.
+            location: DatabaseRoute {
+                standbys: Vec::new(),
+                ..route.database.clone()?
+            },
             is_local: route.is_local,
         })
     }
@@ -72,7 +77,8 @@ impl ServerSession {
         options: &[u8],
     ) -> Result<Self, Fatal> {
         let open = async {
-            let mut session = Self::log_in(context, primary, options).await?;
+            let server = (&primary.location.dc, primary.location.address);
+            let mut session = Self::log_in(context, &primary.unit, server, options).await?;
             session.enter(primary).await?;
 
             Ok(session)
@@ -84,7 +90,12 @@ impl ServerSession {
 
     /// Connects and authenticates as the application's role. Tries each trusted password version in turn, because
     /// during a rotation of the platform secret the database may have any of them.
-    async fn log_in(context: &Context, primary: &Primary, options: &[u8]) -> Result<Self, Fatal> {
+    pub(super) async fn log_in(
+        context: &Context,
+        unit: &UnitId,
+        server: (&DcId, SocketAddr),
+        options: &[u8],
+    ) -> Result<Self, Fatal> {
         let name = &context.name;
         let login = format!("user\0{name}\0database\0{name}\0");
         let startup = frame(
@@ -101,13 +112,13 @@ impl ServerSession {
         let passwords = context
             .bindings()?
             .passwords
-            .remove(&primary.unit)
+            .remove(unit)
             .unwrap_or_default();
         let mut password = passwords.active();
         let mut fallbacks = passwords.fallbacks().into_iter();
 
         loop {
-            let mut session = Self::connect(context, primary).await?;
+            let mut session = Self::connect(context, server).await?;
             session.send(&startup).await?;
 
             let result = session.authenticate(&password.value.0).await;
@@ -147,10 +158,12 @@ impl ServerSession {
         Ok(())
     }
 
-    async fn connect(context: &Context, primary: &Primary) -> io::Result<Self> {
-        let connector = Connector::to_database(&context.identity, &primary.location.dc)
-            .map_err(io::Error::other)?;
-        let mut stream = TcpStream::connect(primary.location.address).await?;
+    pub(super) async fn connect(
+        context: &Context,
+        (dc, address): (&DcId, SocketAddr),
+    ) -> io::Result<Self> {
+        let connector = Connector::to_database(&context.identity, dc).map_err(io::Error::other)?;
+        let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         stream
             .write_all(&frame(None, &SSL_REQUEST.to_be_bytes()))
@@ -159,9 +172,7 @@ impl ServerSession {
             return Err(io::Error::other("the server does not accept TLS"));
         }
 
-        let stream = connector
-            .connect(primary.location.address.ip(), stream)
-            .await?;
+        let stream = connector.connect(address.ip(), stream).await?;
         Ok(Self {
             stream,
             buffer: BytesMut::new(),
@@ -172,7 +183,7 @@ impl ServerSession {
         })
     }
 
-    async fn authenticate(&mut self, password: &str) -> Result<(), Fatal> {
+    pub(super) async fn authenticate(&mut self, password: &str) -> Result<(), Fatal> {
         // The certificate already proves that the server is a database.
         let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         loop {
@@ -260,7 +271,7 @@ impl ServerSession {
     }
 }
 
-fn parse<T: FromStr>(column: &[u8]) -> io::Result<T> {
+pub(super) fn parse<T: FromStr>(column: &[u8]) -> io::Result<T> {
     let value = String::from_utf8_lossy(column).parse();
-    value.map_err(|_| invalid("the fence returned an invalid value"))
+    value.map_err(|_| invalid("the server returned an invalid value"))
 }

@@ -32,11 +32,28 @@ impl Attempt<'_> {
     /// second copy at the end of the archive.
     pub(crate) async fn restore(&mut self) -> ApiResult<Progress> {
         let restore = &self.restore;
-        let command = |copy, source: &BackupSource, target| Command::Restore {
-            copy,
-            source: Box::new(source.clone()),
-            target,
-            operation: restore.operation.clone(),
+        let version = restore.masking.as_ref();
+        let masking = version
+            .map(|version| version.resolve(&self.ctx.cluster))
+            .transpose()?;
+        let command = |copy, source: &BackupSource, target| {
+            let source = Box::new(source.clone());
+            let operation = restore.operation.clone();
+            match masking.clone().map(Box::new) {
+                Some(masking) => Command::RestoreMasked {
+                    copy,
+                    source,
+                    target,
+                    operation,
+                    masking,
+                },
+                None => Command::Restore {
+                    copy,
+                    source,
+                    target,
+                    operation,
+                },
+            }
         };
 
         let mut jobs = Vec::new();
@@ -62,6 +79,13 @@ impl Attempt<'_> {
 
         let until = self.restore.recovered_until();
         self.log("restored", format!("the copies are as of {until:.0}"));
+        if let Some(masking) = &self.restore.masking {
+            let generation = masking.generation;
+            let reason = format!(
+                "applied generation {generation} of the masking policy; messages, idempotency keys and large objects are left out"
+            );
+            self.log("masked", reason);
+        }
         Ok(Progress::Done)
     }
 

@@ -23,6 +23,7 @@ use jiff::Timestamp;
 use super::fencing::is_lost;
 use super::state::{RestoreState, RestoredUnit};
 use crate::agents;
+use crate::masking::MaskingVersion;
 use crate::workflows::steps::CALL_INTERVAL;
 use crate::{lineage, sources};
 
@@ -45,6 +46,7 @@ pub(crate) struct Request {
     pub(crate) purpose: Purpose,
     pub(crate) time: Option<Timestamp>,
     pub(crate) reads_replaced: bool,
+    pub(crate) masking: Option<MaskingVersion>,
     pub(crate) units: BTreeMap<UnitId, Unit>,
     pub(crate) live: Vec<UnitId>,
 }
@@ -94,6 +96,14 @@ impl Request {
         }
 
         Ok(())
+    }
+
+    /// Fails if the latest data is to be masked, and one of its columns has no rule.
+    pub(crate) async fn check_masking(&self, cluster: &Cluster) -> ApiResult<()> {
+        match (&self.masking, self.time) {
+            (Some(masking), None) => Box::pin(masking.check_current_tables(cluster)).await,
+            _ => Ok(()),
+        }
     }
 
     fn place_unit(&self, cluster: &Cluster, unit: &Unit) -> ApiResult<RestoredUnit> {
@@ -153,6 +163,7 @@ impl Request {
             time: self.time,
             copy,
             reads_replaced: self.reads_replaced,
+            masking: self.masking.clone(),
             units: self.place(&ctx.cluster)?,
             live: self.live.clone(),
             sealed: BTreeMap::new(),

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::applied::Checksums;
+use crate::masking::MaskingVersion;
 
 /// The maximum number of units that a restore changes in one transaction. The switch writes four records per unit, and
 /// the store allows 128 writes.
@@ -32,6 +33,9 @@ pub(crate) struct RestoreState {
     /// happened after the restored time. False for a test restore, for a restore from another application, and if the
     /// request says `without_replaced`.
     pub(crate) reads_replaced: bool,
+    /// How the copies are masked; `None` unless the data enters the dev/test zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) masking: Option<MaskingVersion>,
     pub(crate) units: BTreeMap<UnitId, RestoredUnit>,
     /// The application's units that are not restored. These units are closed during the reconciliation, but keep their
     /// databases.

@@ -30,6 +30,9 @@ impl Attempt<'_> {
     /// the reconciliation relied are unchanged. Also waits for messages in flight, and fixes the time of the switch.
     pub(crate) fn confirm(&mut self) -> ApiResult<Progress> {
         self.peers()?;
+        if let Some(masking) = &self.restore.masking {
+            masking.resolve(&self.ctx.cluster)?;
+        }
         if self.is_draining()? {
             return Ok(Progress::Waiting);
         }

@@ -5,6 +5,7 @@ mod deployment;
 mod drill;
 mod exec;
 mod local;
+mod masking;
 pub(super) mod project;
 mod restore;
 
@@ -86,6 +87,7 @@ enum Command {
         options: StartOptions,
     },
     Restore(restore::RestoreArgs),
+    Masking(masking::MaskingArgs),
     Drill(drill::DrillArgs),
     /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
     #[command(after_help = "Example:\n  dujiang app run hello")]
@@ -174,6 +176,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Drill(args) => drill::run(args, context),
         Command::Restore(args) => restore::run(args, context),
+        Command::Masking(args) => masking::run(args, context),
         Command::Run { dir } => {
             let project = project::read(dir)?;
             context.block_on(local::run(

@@ -35,7 +35,8 @@ pub(super) struct RestoreArgs {
     /// Restore only this unit, and reconcile it with the others
     #[arg(long, conflicts_with = "into")]
     unit: Option<UnitId>,
-    /// Instead replace the data of the application with the same name in this environment
+    /// Instead replace the data of the application with the same name in this environment; data that enters the dev/test
+    /// zone is masked, see `dujiang app masking`
     #[arg(long, value_name = "SCOPE")]
     into: Option<Scope>,
     /// Do not read the databases that are replaced, because they are damaged
