@@ -17,6 +17,7 @@ import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationConfiguration from './ApplicationConfiguration.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import ConfigOverview from './ConfigOverview.svelte';
+import ChangeFeedOverview from './ChangeFeedOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
 import DiskBackupActions from './DiskBackupActions.svelte';
@@ -153,6 +154,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   snapshots: { Actions: SnapshotActions },
   tenants: { Overview: TenantOverview },
   invoices: { Overview: InvoiceOverview },
+  changefeeds: { Overview: ChangeFeedOverview },
   trafficpolicies: { Overview: TrafficPolicyOverview },
   waves: { Actions: WaveActions, Overview: WaveOverview },
 };

@@ -68,6 +68,7 @@ const FIXED_FIELDS: Record<string, string[]> = {
   pools: ['zone', 'data_center', 'address_range'],
   services: ['class', 'data_centers'],
   subscriptions: ['api'],
+  changefeeds: ['application', 'consumer', 'tables'],
   trafficpolicies: ['application'],
   units: ['application', 'port'],
 };

@@ -27,7 +27,7 @@ export const MENU = {
   infrastructure: ['platform', 'datacenters', 'hosts', 'capacity', 'pools', 'controllers', 'settings'],
   storage: ['volumes', 'snapshots', 'diskbackups', 'buckets', 'replicatedvolumes', 'caches', 'backups', 'lineage', 'migrationsets', 'maskingpolicies', 'waves', 'backuprepositories', 'objectstores'],
   networking: ['networks', 'loadbalancers', 'floatingaddresses', 'flowrules', 'flows', 'externalsystems', 'domains'],
-  integration: ['servicemap', 'trafficpolicies', 'apis', 'subscriptions', 'configs', 'secrets', 'tlscertificates'],
+  integration: ['servicemap', 'trafficpolicies', 'changefeeds', 'apis', 'subscriptions', 'configs', 'secrets', 'tlscertificates'],
   delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries', 'packagemirrors'],
   architecture: ['handbook', 'scorecards', 'standards', 'tenantstandards', 'waivers', 'advisorysets'],
   organization: ['portal', 'tenants', 'projects', 'members', 'invoices', 'adjustments'],

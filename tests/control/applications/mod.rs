@@ -1,6 +1,7 @@
 //! The applications service: processes, secrets and hostnames.
 
 mod certificates;
+mod change_feeds;
 mod domains;
 mod durability;
 mod traffic_policies;

@@ -99,6 +99,7 @@ export const messages = {
     buckets: 'Buckets',
     replicatedvolumes: 'Replicated volumes',
     rollouts: 'Rollouts',
+    changefeeds: 'Change feeds',
     trafficpolicies: 'Traffic policies',
     tlscertificates: 'TLS certificates',
     pipelinesecrets: 'Pipeline secrets',

@@ -135,6 +135,7 @@ export const messages = {
   resources: {
     tabs: { overview: 'Overview', configuration: 'Configuration', details: 'Details', form: 'Form', yaml: 'YAML' },
     kinds: {
+      changefeed: 'change feed',
       trafficpolicy: 'traffic policy',
       datacenter: 'data center',
       host: 'host',

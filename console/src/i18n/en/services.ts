@@ -15,6 +15,16 @@ export const messages = {
     limit: 'Rate limit',
     dailyRequests: 'Requests in 24 h',
   },
+  changeFeeds: {
+    unit: 'Unit',
+    lag: 'Lag in seconds',
+    backlog: 'Backlog',
+    limit: 'Limit',
+    reason: 'Reason',
+    tables: 'Tables',
+    restart: 'The consumer needs a new snapshot. Restart the feed with',
+    states: { Streaming: 'Streaming', Disconnected: 'Disconnected', Pending: 'Pending', Unknown: 'Unknown', Stopped: 'Stopped' },
+  },
   trafficPolicies: {
     none: 'No policies. A policy sets a rate limit, a concurrency limit, a timeout or a circuit breaker, without a restart.',
     counting: 'Limits apply at each gateway. Requests are counted since the policy was created or the gateway started.',

@@ -99,6 +99,7 @@ export const messages = {
     buckets: '存储桶',
     replicatedvolumes: '多副本卷',
     rollouts: '灰度发布',
+    changefeeds: '变更流',
     trafficpolicies: '流量策略',
     tlscertificates: 'TLS 证书',
     pipelinesecrets: '流水线密钥',

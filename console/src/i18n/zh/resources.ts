@@ -134,6 +134,7 @@ export const messages = {
   resources: {
     tabs: { overview: '概览', configuration: '配置与密钥', details: '详情', form: '表单', yaml: 'YAML' },
     kinds: {
+      changefeed: '变更流',
       trafficpolicy: '流量策略',
       datacenter: '数据中心',
       host: '主机',

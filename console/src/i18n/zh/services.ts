@@ -15,6 +15,16 @@ export const messages = {
     limit: '限流阈值',
     dailyRequests: '24 小时请求数',
   },
+  changeFeeds: {
+    unit: '单元',
+    lag: '延迟（秒）',
+    backlog: '积压',
+    limit: '上限',
+    reason: '原因',
+    tables: '表',
+    restart: '消费方需要重新获取快照。重启变更流的命令：',
+    states: { Streaming: '传输中', Disconnected: '未连接', Pending: '等待中', Unknown: '未知', Stopped: '已停止' },
+  },
   trafficPolicies: {
     none: '尚无策略。流量策略可设置限流、并发上限、超时和熔断，无需重启应用。',
     counting: '各网关分别执行限制。请求数自策略创建或网关启动时起累计。',

@@ -136,6 +136,7 @@ async fn bind(
             jobs: Vec::new(),
             members: None,
             uses: stored.status.bindings.clone(),
+            feeds: Vec::new(),
         },
     }))
 }

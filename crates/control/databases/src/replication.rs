@@ -93,7 +93,7 @@ impl Controller for ReplicationMonitor {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "exact up to 8 PiB")]
-fn sample(bytes: u64) -> f64 {
+pub(crate) fn sample(bytes: u64) -> f64 {
     bytes as f64
 }
 

@@ -17,15 +17,18 @@ const SIDE_EFFECTS: &str = "^(pg_(try_)?advisory_.*|pg_notify|pg_logical_emit_me
 /// A query for the read-only sessions to terminate: sessions that block another role's session, that have written
 /// (every role may alter itself), or that are in a transaction while a recovery conflict stalls replay. The query reads
 /// no table, so it needs no lock itself.
-const INTERFERING: &str = "
+/// `is_reader` is an SQL condition on `usesysid` that is never null.
+pub(crate) fn interfering_sql(is_reader: &str) -> String {
+    format!("
     WITH sessions AS (
         SELECT pid, backend_type, backend_xid, xact_start, wait_event_type, wait_event,
-            usesysid IS NOT DISTINCT FROM to_regrole('dujiang_readonly') AS is_reader FROM pg_stat_get_activity(NULL))
+            {is_reader} AS is_reader FROM pg_stat_get_activity(NULL))
     SELECT pid FROM sessions WHERE is_reader AND backend_type = 'client backend' AND (
         pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM sessions WHERE wait_event_type = 'Lock' AND NOT is_reader)
         OR backend_xid IS NOT NULL
         OR xact_start IS NOT NULL AND EXISTS (SELECT FROM sessions WHERE backend_type = 'startup'
-            AND (wait_event_type IN ('Lock', 'BufferPin') OR wait_event LIKE 'RecoveryConflict%')))";
+            AND (wait_event_type IN ('Lock', 'BufferPin') OR wait_event LIKE 'RecoveryConflict%')))")
+}
 
 impl Replica {
     /// SQL that lets the read-only role read whatever the application creates from now on, and reserves the functions
@@ -58,8 +61,9 @@ impl Replica {
         &self,
         session: &Session,
     ) -> Result<(), PostgresError> {
+        let query = interfering_sql("usesysid IS NOT DISTINCT FROM to_regrole('dujiang_readonly')");
         let rows = session
-            .prepared_rows("list interfering readers", INTERFERING)
+            .prepared_rows("list interfering readers", &query)
             .await?;
 
         for pid in rows.iter().filter_map(|row| field::<i32>(row, 0)) {

@@ -13,6 +13,7 @@ use dujiang_unit::controller::mismatch;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
+use crate::feed::lineage as feeds;
 use crate::replica::Replica;
 use crate::settings::ROLE_DBA;
 use crate::sql::{Session, WRITE_PROBE, field, flag, literal};
@@ -259,8 +260,9 @@ impl Replica {
             ));
         }
 
+        let close = format!("{}; {WRITE_PROBE}", feeds::DISCONNECT_CONSUMERS);
         session
-            .commit_replicated("replicate the fence", WRITE_PROBE)
+            .commit_replicated("replicate the fence", &close)
             .await?;
 
         let roles = self.writer_roles().map(literal).join(", ");
@@ -304,7 +306,8 @@ impl Replica {
         arguments: &str,
     ) -> Result<(), PostgresError> {
         let call = format!(
-            "UPDATE dujiang.slots SET needs_cleanup = true; {}; SELECT {}({arguments}); RESET ROLE",
+            "UPDATE dujiang.slots SET needs_cleanup = true; {} {}; SELECT {}({arguments}); RESET ROLE",
+            feeds::before_split_sql(),
             self.as_application_sql(),
             require(hooks)?.prepare
         );

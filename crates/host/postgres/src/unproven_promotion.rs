@@ -5,6 +5,7 @@
 use dujiang_types::Epoch;
 
 use crate::error::PostgresError;
+use crate::feed::lineage as feeds;
 use crate::replica::Replica;
 
 /// A query for the promotions without proof that are not reconciled yet. It returns the highest such epoch and the time
@@ -28,9 +29,10 @@ impl Replica {
     /// before the new primary's first write probe, because the previous probe's time dates the loss.
     pub(crate) fn record_promotion_sql(&self, promotion: UnprovenPromotion) -> String {
         format!(
-            "INSERT INTO dujiang.promotions SELECT {}, coalesce(min(written_at), 'epoch'), {} FROM dujiang.probe ON CONFLICT DO NOTHING; {}",
+            "INSERT INTO dujiang.promotions SELECT {}, coalesce(min(written_at), 'epoch'), {} FROM dujiang.probe ON CONFLICT DO NOTHING; {} {}",
             promotion.epoch,
             promotion.needs_reconciliation,
+            feeds::after_unproven_promotion_sql(promotion.epoch),
             self.login_sql()
         )
     }

@@ -357,6 +357,47 @@ tests:
               summary: "A background job of unit v has been failing for 15 minutes"
               runbook_url: docs/runbooks/BackgroundJobFailing.md
 
+  - name: a change feed is pending, then late, then nearly full, and stops
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_change_feed_ready{unit="u",feed="f"}', values: "0x9 1x29 0x9" }
+      - { series: 'dujiang_control_change_feed_stopped{unit="u",feed="f"}', values: "0x39 1x9" }
+      - { series: 'dujiang_control_change_feed_lag_seconds{unit="u",feed="f"}', values: "0x19 700x9 0x19" }
+      - { series: 'dujiang_control_change_feed_backlog_bytes{unit="u",feed="f"}', values: "0x29 60x9 0x9" }
+      - { series: 'dujiang_control_change_feed_limit_bytes{unit="u",feed="f"}', values: "100x49" }
+    alert_rule_test:
+      - { eval_time: 18m, alertname: ChangeFeedLagging }
+      - { eval_time: 48m, alertname: ChangeFeedLagging }
+      - { eval_time: 38m, alertname: ChangeFeedStopped }
+      - eval_time: 8m
+        alertname: ChangeFeedLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, feed: f }
+            exp_annotations:
+              summary: "The change feed f is behind or cannot be read in unit u"
+              runbook_url: docs/runbooks/ChangeFeedLagging.md
+      - eval_time: 28m
+        alertname: ChangeFeedLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, feed: f }
+            exp_annotations:
+              summary: "The change feed f is behind or cannot be read in unit u"
+              runbook_url: docs/runbooks/ChangeFeedLagging.md
+      - eval_time: 38m
+        alertname: ChangeFeedLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, feed: f }
+            exp_annotations:
+              summary: "The change feed f is behind or cannot be read in unit u"
+              runbook_url: docs/runbooks/ChangeFeedLagging.md
+      - eval_time: 42m
+        alertname: ChangeFeedStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, feed: f }
+            exp_annotations:
+              summary: "The change feed f has stopped in unit u"
+              runbook_url: docs/runbooks/ChangeFeedStopped.md
+
   - name: the reverse replication of an upgrade stops
     interval: 1m
     input_series:

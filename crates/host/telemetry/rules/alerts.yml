@@ -476,6 +476,22 @@ groups:
         annotations:
           summary: "A background job of unit {{ $labels.unit }} has been failing for 15 minutes"
           runbook_url: docs/runbooks/BackgroundJobFailing.md
+      - alert: ChangeFeedStopped
+        expr: max by (unit, feed) (dujiang_control_change_feed_stopped) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The change feed {{ $labels.feed }} has stopped in unit {{ $labels.unit }}"
+          runbook_url: docs/runbooks/ChangeFeedStopped.md
+      - alert: ChangeFeedLagging
+        expr: >-
+          max by (unit, feed) (dujiang_control_change_feed_lag_seconds) > 600
+          or max by (unit, feed) (dujiang_control_change_feed_backlog_bytes / dujiang_control_change_feed_limit_bytes) > 0.5
+          or max by (unit, feed) (dujiang_control_change_feed_ready + dujiang_control_change_feed_stopped) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The change feed {{ $labels.feed }} is behind or cannot be read in unit {{ $labels.unit }}"
+          runbook_url: docs/runbooks/ChangeFeedLagging.md
       - alert: LogicalReplicationStopped
         expr: min by (unit) (dujiang_control_logical_replication_working) == 0
         for: 5m

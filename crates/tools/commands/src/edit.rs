@@ -83,10 +83,7 @@ pub(crate) async fn ensure_application(client: &Client, name: &str) -> Result<()
 }
 
 /// Unwraps an optional resource, or fails with an error saying that `name` does not exist.
-pub(crate) fn existing<K: Kind>(
-    resource: Option<Object<K>>,
-    name: &str,
-) -> Result<Object<K>, Failure> {
+pub fn existing<K: Kind>(resource: Option<Object<K>>, name: &str) -> Result<Object<K>, Failure> {
     let missing = || {
         Failure::failed(format!("{}/{name} does not exist", K::PLURAL))
             .hint(format!("see `dujiang get {}`", K::PLURAL))

@@ -1,6 +1,7 @@
 //! Maintenance of a replica beside its failover state machine: parameters, backups, copies, slot transfers and the control plane's jobs.
 
 mod commands;
+mod feeds;
 mod import;
 mod jobs;
 mod last_wal;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use dujiang_api::change_feed::FeedReport;
 use dujiang_api::unit::Unit;
 use dujiang_database::command::Command;
 use dujiang_database::fence::FenceState;
@@ -18,6 +20,9 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::cache::ResourceCache;
+
+/// The age at which an observation of the change feeds is no longer reported.
+const FEED_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// The state shared by the background tasks and jobs of one open replica: parameters, backups, copies, imports and slot
 /// transfers.
@@ -45,6 +50,8 @@ pub(crate) struct Maintenance {
     pub(super) import_step_waits: tokio::sync::Notify,
     /// The replication state that the import's background work has last observed.
     pub(super) import_status: Mutex<Option<LinkStatus>>,
+    /// When the primary last observed its change feeds, and their states by role.
+    pub(super) feeds: Mutex<Option<(Instant, BTreeMap<String, FeedReport>)>>,
     pub(super) jobs: Mutex<Vec<Job>>,
     /// The state of the primary's fence, the check in the database that admits or rejects transactions, as read after
     /// the unit's record was last applied. `None` if the replica is not the serving primary.
@@ -81,6 +88,7 @@ impl Maintenance {
             import_lock: tokio::sync::Mutex::default(),
             import_step_waits: tokio::sync::Notify::new(),
             import_status: Mutex::default(),
+            feeds: Mutex::default(),
             jobs: Mutex::default(),
             fence: Mutex::default(),
             cleanup_lock: tokio::sync::Mutex::default(),
@@ -128,6 +136,11 @@ impl Maintenance {
             replication: *lock(&self.replication),
             backups,
             copies: lock(&self.copies).clone(),
+            feeds: lock(&self.feeds)
+                .clone()
+                .filter(|(observed_at, _)| observed_at.elapsed() < FEED_REPORT_AGE_MAX)
+                .map(|(_, reports)| reports)
+                .unwrap_or_default(),
             ..inspection
         })
     }

@@ -341,6 +341,13 @@ impl HostView<'_> {
             jobs: spec.jobs.clone(),
             members: application.status.members.clone(),
             uses: application.status.bindings.clone(),
+            feeds: self
+                .resources
+                .change_feeds
+                .values()
+                .filter(|feed| feed.spec.consumer == *name)
+                .map(|feed| feed.as_ref().clone())
+                .collect(),
         };
 
         Some(

@@ -9,6 +9,7 @@ use dujiang_database::lineage::BackupSource;
 use dujiang_types::ids::multirange;
 
 use crate::error::PostgresError;
+use crate::feed::lineage as feeds;
 use crate::logical::stream::NAME as TRANSFER;
 use crate::replica::Replica;
 use crate::settings::ROLE_DBA;
@@ -59,7 +60,7 @@ pub(super) async fn adopt_restored(
         replica.single_user(data, "postgres", rename).await?;
     }
 
-    let mut statements = vec![SESSION.to_owned()];
+    let mut statements = vec![SESSION.to_owned(), feeds::REMOVE_ALL.to_owned()];
     if !source.slots.is_empty() {
         // A database that has never taken part in a transfer has no row.
         let slots = literal(&multirange(&source.slots));

@@ -3,8 +3,8 @@
 -- It starts from all that initdb has not created, whose OIDs begin at 16384, and subtracts the objects of the platform, the members of
 -- extensions and internal objects. An object of an unknown kind is therefore included. The caller defines `created` (class, oid) before it.
 excluded (class, oid) AS (
-    SELECT tableoid, oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|pg_toast|information_schema$|dujiang$|dujiang_altered_)'
-    UNION ALL SELECT tableoid, oid FROM pg_event_trigger WHERE evtfoid::regproc::text ~ '^dujiang[._]'
+    SELECT tableoid, oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|pg_toast|pg_dujiang_feed$|information_schema$|dujiang$|dujiang_altered_)'
+    UNION ALL SELECT tableoid, oid FROM pg_event_trigger WHERE evtfoid::regproc::text ~ '^(pg_)?dujiang[._]'
     UNION ALL SELECT tableoid, oid FROM pg_publication WHERE pubname = '_transfer'
     UNION ALL SELECT tableoid, oid FROM pg_extension WHERE extname = 'pg_stat_statements'
     -- An extension's members depend on its version. PostgreSQL derives array types, row types and range constructors.

@@ -29,6 +29,9 @@ pub(super) mod backend {
     pub(crate) const AUTHENTICATION: u8 = b'R';
     pub(crate) const BACKEND_KEY_DATA: u8 = b'K';
     pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+    pub(crate) const COPY_BOTH_RESPONSE: u8 = b'W';
+    pub(crate) const COPY_DATA: u8 = b'd';
+    pub(crate) const COPY_DONE: u8 = b'c';
     pub(crate) const COPY_IN_RESPONSE: u8 = b'G';
     pub(crate) const DATA_ROW: u8 = b'D';
     pub(crate) const ERROR_RESPONSE: u8 = b'E';
@@ -75,5 +78,6 @@ pub(super) mod sqlstate {
     pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
     pub(crate) const WARNING_CLASS: &str = "01";
     pub(crate) const DATA_EXCEPTION_CLASS: &str = "22";
+    pub(crate) const OBJECT_STATE_CLASS: &str = "55";
     pub(crate) const SYNTAX_OR_ACCESS_CLASS: &str = "42";
 }

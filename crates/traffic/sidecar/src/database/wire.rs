@@ -55,10 +55,14 @@ impl Fatal {
     }
 
     pub(super) fn encode(&self) -> BytesMut {
+        self.encode_as("FATAL")
+    }
+
+    pub(super) fn encode_as(&self, severity: &str) -> BytesMut {
         let Self { sqlstate, message } = self;
         frame(
             Some(backend::ERROR_RESPONSE),
-            format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").as_bytes(),
+            format!("S{severity}\0V{severity}\0C{sqlstate}\0M{message}\0\0").as_bytes(),
         )
     }
 }

@@ -39,6 +39,8 @@ pub(super) const NEED_VOLUME: &[&str] = &["_singleton_", "_replicated_volume_"];
 pub(super) const NEED_SERVICE: &[&str] = &["_control_service_", "_member_volume_"];
 /// Series that exist only during a major upgrade, whose scenario checks them.
 pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
+/// Series that exist only with a change feed, whose scenario checks them.
+pub(super) const NEED_FEED: &[&str] = &["_change_feed_"];
 
 /// Series that exist only while a part of a unit fails.
 const NEED_FAULT: &[&str] = &["_unit_fault"];
@@ -174,6 +176,7 @@ async fn rules_match_real_metrics_and_fire() {
         NEED_STORAGE,
         NEED_SERVICE,
         NEED_UPGRADE,
+        NEED_FEED,
         NEED_FAULT,
         NEED_DEV_TEST,
     ]

@@ -11,8 +11,8 @@ use dujiang_platform::cluster::{Cluster, DATA_CENTERS, Networks, exclusive_lock}
 use dujiang_types::scope::Scope;
 use serde_json::json;
 
-use super::alerts::{NEED_SERVICE, NEED_STORAGE, NEED_VOLUME, assert_fixtures_match};
-use super::support::{cluster, dc, drill, unit};
+use super::alerts::{NEED_FEED, NEED_SERVICE, NEED_STORAGE, NEED_VOLUME, assert_fixtures_match};
+use super::support::{cluster, dc, drill, tool, unit};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PYTHON: &str = "/usr/bin/python3";
@@ -264,6 +264,21 @@ async fn kafka_returns_after_outages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and PostgreSQL 18"]
+async fn change_feed_continues_or_stops() {
+    let cluster = Cluster::prepare().unwrap().without_applications().unwrap();
+    let mut up = cluster.command(&["up", "--detach", "-f", cluster.manifest().to_str().unwrap()]);
+    let pgbackrest = tool("pgbackrest/usr").join("pgbackrest");
+    up.env("DUJIANG_PG_PATH", tool("postgresql-18.6"))
+        .env("DUJIANG_PGBACKREST", pgbackrest);
+    assert!(up.status().await.unwrap().success());
+
+    run(python(&cluster, "change_feed.py").args(["deploy", "access", "moves"]));
+    assert_fixtures_match(&cluster, NEED_FEED).await;
+    run(python(&cluster, "change_feed.py").args(["failover", "upgrade", "restore", "split"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, Maven and the service engines"]
 async fn spring_cloud_serves_through_restarts() {
     let cluster = empty_platform().await;
@@ -362,7 +377,9 @@ async fn processes_survive_failures() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn database_endpoint_behaves_as_postgresql() {
-    run_suite(&empty_platform().await, "Postgres", None);
+    let cluster = empty_platform().await;
+    run_suite(&cluster, "Postgres", None);
+    run_suite(&cluster, "Standbys", None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -425,6 +442,7 @@ async fn pods_fulfill_the_contract() {
         return;
     };
     run_suite(&cluster, "Contract", Some(PYTHON_IMAGE));
+    run_suite(&cluster, "Standbys", Some(PYTHON_IMAGE));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

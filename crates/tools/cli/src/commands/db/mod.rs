@@ -1,6 +1,7 @@
 //! `dujiang db`: maintenance of the units' databases.
 
 mod dump;
+mod feed;
 mod health;
 mod import;
 pub(super) mod list;
@@ -52,6 +53,7 @@ enum Command {
     Sessions(UnitArgs),
     #[command(flatten)]
     Health(health::Command),
+    Feed(feed::Args),
     /// Cancel a session's statement
     #[command(after_help = "Example:\n  dujiang db cancel unit-1 48213 --terminate")]
     Cancel {
@@ -178,6 +180,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::List { output } => list::databases(*output, context),
         Command::Psql(args) => psql::run(args, context),
         Command::Sessions(args) => list::sessions(args, context),
+        Command::Feed(args) => feed::run(args, context),
         Command::Health(command) => health::run(command, context),
         Command::Cancel {
             unit,
