@@ -1,5 +1,6 @@
 //! The control plane's access to a `BackupRepository`, and the formats of what it stores there (ADR 0095).
 
+pub mod application_files;
 mod bucket;
 pub mod cipher;
 mod compression;

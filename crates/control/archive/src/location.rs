@@ -144,6 +144,7 @@ mod tests {
             s3: None,
             schedule: BackupSchedule::default(),
             archive: ArchiveSchedule::default(),
+            files: None,
         };
         let repository = Repository::open(&spec).unwrap();
         let now = Timestamp::UNIX_EPOCH;

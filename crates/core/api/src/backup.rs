@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use dujiang_types::FieldErrors;
+use dujiang_types::{AppId, FieldErrors, RegionId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -40,6 +40,30 @@ pub struct BackupRepositorySpec {
     /// The intervals and the retention of the control plane's archived records and store backups.
     #[serde(default, skip_serializing_if = "ArchiveSchedule::is_default")]
     pub archive: ArchiveSchedule,
+    /// Lets applications keep immutable files in this repository, such as the archive of old records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<ApplicationFiles>,
+}
+
+impl BackupRepositorySpec {
+    /// Whether the application with this id may keep files in the repository.
+    pub fn keeps_files_of(&self, application: &str) -> bool {
+        let mut allowed = self.files.iter().flat_map(|files| &files.applications);
+        allowed.any(|id| id.as_str() == application)
+    }
+}
+
+/// The applications that may keep files in a backup repository. Each file is stored in every repository that lists its
+/// application, and these repositories must be in at least two regions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplicationFiles {
+    /// The region in which the repository stores its data. The platform cannot verify the region.
+    #[schema(value_type = String)]
+    pub region: RegionId,
+    /// The ids of the applications.
+    #[schema(value_type = Vec<String>)]
+    pub applications: Vec<AppId>,
 }
 
 /// The location and credentials of the S3 bucket that holds a backup repository. The bucket is addressed by path over
@@ -104,7 +128,7 @@ impl Kind for BackupRepositorySpec {
     ];
     const ACCESS: AccessClass = AccessClass::Platform;
     // Agents write to the path and read the credentials file with their own privileges. A shorter retention erases audit entries.
-    const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3", "archive"];
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3", "archive", "files"];
 
     fn initial_status(&self, _now: Timestamp) -> Empty {
         Empty {}
@@ -121,7 +145,12 @@ impl Kind for BackupRepositorySpec {
             s3,
             schedule,
             archive,
+            files,
         } = &new.spec;
+        if let Some(files) = files {
+            errors.length("spec.files.applications", files.applications.len(), 1..=64);
+        }
+
         errors.check("spec.path", check_path(path));
         if let Some(S3Storage {
             endpoint,

@@ -180,7 +180,7 @@ impl HostSpec {
             Self::PORT_ETCD | Self::PORT_ETCD_PEER => "etcd member",
             Self::PORT_CONTROL => "control server",
             Self::PORT_CONSOLE => "console",
-            Self::PORT_AGENT => "agent",
+            Self::PORT_AGENT | dujiang_types::units_file::FILES_PORT => "agent",
             Self::PORT_MESH | Self::PORT_GATEWAY_ADMIN => "gateway",
             Self::PORT_DMZ_GATEWAY_ADMIN => "DMZ gateway",
             Self::PORT_TELEMETRY..=7304 => "telemetry collector",

@@ -81,6 +81,8 @@ pub struct SandboxPolicy {
     pub egress: BTreeSet<EgressRule>,
     /// For a program on the SDK, the mesh address of the host's gateway.
     pub mesh: Option<SocketAddr>,
+    /// For a program on the SDK that may keep files in a backup repository, the agent's address for those files.
+    pub files: Option<SocketAddr>,
     /// For a program on the SDK, the replicas of its units on the host.
     pub databases: BTreeSet<SocketAddr>,
     /// The addresses from which a database proxy accepts connections; see [`ApplicationFlows::database_clients`].

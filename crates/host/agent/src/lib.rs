@@ -4,6 +4,7 @@
 
 mod actions;
 mod agent;
+mod application_files;
 mod builds;
 mod cache;
 mod cache_file;

@@ -171,6 +171,7 @@ fn desired_resources(manifest: &Manifest, data: &DataDir) -> Result<Vec<Document
             s3: None,
             schedule: BackupSchedule::default(),
             archive: ArchiveSchedule::default(),
+            files: None,
         };
         let status = spec.initial_status(Timestamp::now());
         resources.push(

@@ -94,6 +94,7 @@ impl PolicyWatcher {
         let policy = read_policy(&self.path)?;
         let mut rules = policy.egress.clone();
         rules.extend(policy.mesh.and_then(EgressRule::only));
+        rules.extend(policy.files.and_then(EgressRule::only));
 
         if self.applied.as_ref() != Some(&rules) {
             self.applied = None;

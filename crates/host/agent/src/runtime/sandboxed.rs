@@ -70,11 +70,15 @@ pub(super) fn write_files(
         .sdk
         .then(|| units_of(view.units, application.id()));
     let replicas = units.iter().flat_map(|file| &file.units);
+    let mut repositories = view.resources.repositories.values();
+    let keeps_files = application.spec.sdk
+        && repositories.any(|repository| repository.spec.keeps_files_of(application.id()));
     let policy = SandboxPolicy {
         is_required: is_required(view),
         egress: application.status.flows.egress.clone(),
         database_clients: application.status.flows.database_clients.clone(),
         mesh: application.spec.sdk.then(|| view.host.mesh_address()),
+        files: keeps_files.then(|| view.host.socket(view.units.files_port)),
         databases: replicas
             .map(|replica| view.host.socket(replica.port))
             .collect(),

@@ -1,0 +1,200 @@
+//! The endpoint at which applications store immutable files in backup repositories, and read those files (ADR 0160).
+//!
+//! The endpoint has a port of its own, so that applications cannot occupy the connections on which leases depend.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Extension, Path, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_backup::application_files::{self, FileError, FileRepository};
+use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, SpiffeId, TlsListener};
+use dujiang_service::http::{Limits, Server, problem_response};
+use dujiang_service::lock;
+use dujiang_types::units_file::{FILE_BYTES_MAX, FILES_PORT};
+use dujiang_types::{Code, Problem};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+
+const LIMITS: Limits = Limits {
+    connections: 128,
+    header_timeout: Duration::from_secs(10),
+    header_bytes: 8 << 10,
+    max_age: Some(Duration::from_secs(60)),
+    drain_timeout: Duration::from_secs(30),
+};
+/// The most uploads that are in memory at once.
+const UPLOADS_MAX: usize = 4;
+const BIND_RETRY: Duration = Duration::from_secs(1);
+
+struct Endpoint {
+    resources: watch::Receiver<ResourceCache>,
+    /// The repositories that have been used, by name.
+    repositories: Mutex<BTreeMap<String, Arc<FileRepository>>>,
+    uploads: Semaphore,
+}
+
+/// Serves `GET` and `PUT /v1/files/{sha256}` forever, from the moment at which a repository of this host keeps files.
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    mut resources: watch::Receiver<ResourceCache>,
+    host: IpAddr,
+) {
+    let keeps_files = |resources: &ResourceCache| {
+        let mut repositories = resources.repositories.values();
+        repositories.any(|repository| repository.spec.files.is_some())
+    };
+    if resources.wait_for(keeps_files).await.is_err() {
+        return;
+    }
+
+    let peers = AllowedPeers::roles(&[Role::Application, Role::Agent, Role::ReadOnly]);
+    let acceptor = match Acceptor::new(&shared.options.identity, peers) {
+        Ok(acceptor) => acceptor,
+        Err(error) => return tracing::error!(%error, "cannot configure TLS for application files"),
+    };
+    let router = Router::new()
+        .route("/v1/files/{name}", get(handle).put(handle))
+        .with_state(Arc::new(Endpoint {
+            resources,
+            repositories: Mutex::default(),
+            uploads: Semaphore::new(UPLOADS_MAX),
+        }));
+
+    let address = SocketAddr::new(host, FILES_PORT);
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => {
+                let listener = TlsListener::mutual(listener, acceptor);
+                return Server::new(router, LIMITS).serve(listener, pending()).await;
+            }
+            Err(error) => tracing::error!(%address, %error, "cannot listen"),
+        }
+        tokio::time::sleep(BIND_RETRY).await;
+    }
+}
+
+/// Whether `peer` may use the files in a repository. `current_uid` is the UID of the application that the peer names.
+///
+/// Checkers read with the certificate of an agent or of a read-only database user, which names no application. Such a
+/// reader still needs the file's name and key, which only the application's database has.
+fn is_allowed(
+    peer: &SpiffeId,
+    current_uid: Option<&str>,
+    repository: &BackupRepositorySpec,
+    is_write: bool,
+) -> bool {
+    match (peer.role(), peer.subject()) {
+        (Role::Application, Some(application)) => {
+            current_uid == Some(peer.uid()) && repository.keeps_files_of(application)
+        }
+        (Role::Agent | Role::ReadOnly, _) => !is_write && repository.files.is_some(),
+        _ => false,
+    }
+}
+
+impl Endpoint {
+    fn repositories_of(&self, peer: &SpiffeId, is_write: bool) -> Vec<Arc<FileRepository>> {
+        let resources = self.resources.borrow().clone();
+        let current_uid = resources
+            .applications
+            .values()
+            .find(|application| Some(application.id()) == peer.subject())
+            .map(|application| application.metadata.uid.as_str());
+
+        let mut used = lock(&self.repositories);
+        used.retain(|name, repository| {
+            let current = resources.repositories.get(name);
+            current.is_some_and(|current| current.spec == *repository.spec())
+        });
+
+        let mut allowed = Vec::new();
+        for repository in resources.repositories.values() {
+            if is_allowed(peer, current_uid, &repository.spec, is_write) {
+                let open = || FileRepository::new(repository.id(), &repository.spec);
+                allowed.push(Arc::clone(
+                    used.entry(repository.id().to_owned()).or_insert_with(open),
+                ));
+            }
+        }
+        allowed
+    }
+}
+
+async fn handle(
+    State(endpoint): State<Arc<Endpoint>>,
+    Extension(peer): Extension<Peer>,
+    Path(name): Path<String>,
+    method: Method,
+    body: Body,
+) -> Response {
+    let is_write = method == Method::PUT;
+    let repositories = endpoint.repositories_of(&peer.name, is_write);
+    if repositories.is_empty() {
+        let detail = format!("no BackupRepository lists {} in spec.files", peer.name);
+        return problem_response(&Problem::new(Code::Forbidden, detail));
+    }
+
+    let result = if is_write {
+        let _permit = endpoint.uploads.acquire().await;
+        let content = match to_bytes(body, FILE_BYTES_MAX).await {
+            Ok(content) => content,
+            Err(error) => {
+                return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
+            }
+        };
+        let stored = application_files::put(&repositories, &name, &content).await;
+        stored.map(|()| StatusCode::NO_CONTENT.into_response())
+    } else {
+        let content = application_files::get(&repositories, &name).await;
+        content.map(Vec::into_response)
+    };
+
+    result.unwrap_or_else(|error| {
+        let code = match error {
+            FileError::Name => Code::RequestInvalid,
+            FileError::OneRegion => Code::Rejected,
+            FileError::NotStored(_) | FileError::NoCopy(_) => Code::ArchiveUnavailable,
+        };
+        problem_response(&Problem::new(code, error.to_string()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestCa;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_listed_applications_store_files() {
+        let spec = json!({"path": "/files", "files": {"region": "east", "applications": ["shop"]}});
+        let spec = serde_json::from_value(spec).unwrap();
+        let ca = TestCa::default();
+
+        for (path, uid, expected) in [
+            ("dc/a/application/shop", "current", [true, true]),
+            ("dc/a/application/shop", "deleted", [false, false]),
+            ("dc/a/application/other", "current", [false, false]),
+            ("dc/a/agent", "", [true, false]),
+            ("operator/shop", "current", [false, false]),
+        ] {
+            let peer = ca.name(path).with_uid(uid);
+            let allowed =
+                [false, true].map(|is_write| is_allowed(&peer, Some("current"), &spec, is_write));
+            assert_eq!(allowed, expected, "{path} {uid}");
+        }
+    }
+}
