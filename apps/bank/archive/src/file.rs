@@ -83,7 +83,11 @@ pub fn decode(
 
 #[cfg(test)]
 mod tests {
+    use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+    use jiff::Timestamp;
     use jiff::civil::date;
+    use jiff::tz::TimeZone;
     use uuid::Uuid;
 
     use super::*;
@@ -124,6 +128,83 @@ mod tests {
         for length in 0..content.len() {
             assert!(decode(content[..length].to_vec(), &totals).is_err());
         }
+    }
+
+    /// A pseudo-random number below `bound`, which depends only on the arguments.
+    fn random(row: i64, field: &str, bound: i64) -> i64 {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((row, field));
+        hash.cast_signed().rem_euclid(bound)
+    }
+
+    /// One side of a transfer, in a month of 13 million transfers in which each account has 26 entries.
+    fn transfer_row(row: i64, is_local: bool) -> ArchivedEntry {
+        let micros = (row % 26) * 100_000_000_000 + random(row, "time", 100_000_000_000);
+        let created_at = Timestamp::from_microsecond(1_767_225_600_000_000 + micros).unwrap();
+        let bits = |field| random(row, field, i64::MAX).unsigned_abs();
+        let id = |field| {
+            let time = created_at.as_millisecond().unsigned_abs() << 16;
+            Uuid::from_u64_pair(
+                time | 0x7000 | random(row, field, 4_093).unsigned_abs(),
+                bits(field),
+            )
+        };
+        let account = format!("00017{:013}", row / 26 * 54_617);
+        let other = format!(
+            "{:05}{:013}",
+            random(row, "slot", 5_461),
+            random(row, "serial", 10_000_000)
+        );
+        let key = Uuid::from_u64_pair(bits("key"), bits("rest of the key"));
+
+        let is_payer = random(row, "side", 2) == 0;
+        let mut entry = ArchivedEntry {
+            account: account.clone(),
+            booking_day: TimeZone::UTC.to_datetime(created_at).date(),
+            entry: micros / 100_000,
+            amount_minor: random(row, "amount", 100_000) * if is_payer { -1 } else { 1 },
+            currency: "CNY".to_owned(),
+            balance_minor: Some(
+                random(row / 26, "balance", 10_000_000) + random(row, "change", 300_000),
+            ),
+            default_gl: Some("0001/0001/201101".to_owned()),
+            contra_account: (!is_local).then(|| "in_transit".to_owned()),
+            contra_offset: (!is_local).then_some(if is_payer { 1 } else { -1 }),
+            posting: id("posting"),
+            kind: match (is_local, is_payer) {
+                (true, _) => "transfer",
+                (false, true) => "transfer_out",
+                (false, false) => "transfer_in",
+            }
+            .to_owned(),
+            created_at,
+            ..ArchivedEntry::default()
+        };
+
+        if is_payer {
+            entry.to_account = Some(other);
+            entry.idempotency_key = Some(format!("channel/0001/mobile {key}"));
+        } else if is_local {
+            entry.to_account = Some(account);
+            entry.ordering_account = Some(other);
+        } else {
+            entry.peer_posting = Some(id("peer"));
+            entry.details = Some(format!(
+                r#"{{"debtor": "李冰", "debtor_account": "{other}"}}"#
+            ));
+        }
+        entry
+    }
+
+    #[test]
+    fn transfers_take_the_documented_space() {
+        let sizes = [true, false].map(|is_local| {
+            let rows: Vec<_> = (0..4_096).map(|row| transfer_row(row, is_local)).collect();
+            encode(&rows).unwrap().len() / 2_048
+        });
+        assert!(
+            sizes[0] <= 108 && sizes[1] <= 123,
+            "bytes per transfer: {sizes:?}"
+        );
     }
 
     #[test]
