@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use axum::Json;
-use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::promql::{self, PromqlError};
