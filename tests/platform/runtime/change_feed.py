@@ -37,8 +37,8 @@ def deploy():
 
 def connect(prefix):
     """Starts a connector. Offsets are stored by topic prefix, so a new prefix takes a new snapshot."""
-    properties = dujiang("db", "feed", "config", FEED)
-    dujiang("config", "set", CONSUMER, f"connector={properties}topic.prefix={prefix}")
+    properties = json.loads(dujiang("db", "feed", "config", FEED, "-o", "json")) | {"topic.prefix": prefix}
+    dujiang("config", "set", CONSUMER, "connector=" + "\n".join(f"{key}={value}" for key, value in properties.items()))
     wait_for_state("Streaming")
     verify()
 

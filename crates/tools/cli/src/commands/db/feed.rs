@@ -196,8 +196,9 @@ fn print_config(feed: &ChangeFeed, unit: Option<&str>, format: Format) -> Result
 
     match format {
         Format::Json => output::json(&properties),
+        // The database's name is an id, which `output::line` would replace by a path.
         Format::Table => properties
             .iter()
-            .try_for_each(|(key, value)| output::line(format_args!("{key}={value}"))),
+            .try_for_each(|(key, value)| output::text(&format!("{key}={value}\n"))),
     }
 }
