@@ -12,10 +12,11 @@ import sys
 import tempfile
 
 from . import Unsupported, harness
-from .benchmarks import BENCHMARKS
+from .benchmarks import BENCHMARKS, EXPERIMENTS
 from .comparison import SAMPLES_MIN
 from .systems.dujiang import PROGRAMS
 
+RUNNABLE = BENCHMARKS | EXPERIMENTS
 # See verify/execution.py.
 EXIT_NOT_RUN = 77
 RESULT = "VERIFY_RESULT"
@@ -25,17 +26,17 @@ INIT = 'mount -t tmpfs tmpfs /dev/shm && mkdir -p "$TMPDIR" && "$@"; exit $?'
 
 
 def parse(arguments):
-    listing = "\n".join(f"  {name:20}{benchmark.measures}" for name, benchmark in BENCHMARKS.items())
+    listing = "\n".join(f"  {name:20}{benchmark.measures}" for name, benchmark in RUNNABLE.items())
     epilog = f"benchmarks:\n{listing}\n\nDUJIANG_BUILT names the directory of the programs; the default is that of `make release`."
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("name", choices=BENCHMARKS, metavar="BENCHMARK")
+    parser.add_argument("name", choices=RUNNABLE, metavar="BENCHMARK")
     parser.add_argument("--samples", type=positive, default=SAMPLES_MIN, help="of each side (default: %(default)s, the fewest that decide)")
     parser.add_argument("--accounts", type=positive, help="on each side, instead of the benchmark's own number")
     parser.add_argument("--seconds", type=positive, help="of a sample under load, instead of the benchmark's own duration")
     parser.add_argument("--units", type=positive, help="of many-units, instead of 32")
 
     options = parser.parse_args(arguments)
-    if options.units and not BENCHMARKS[options.name].size.units:
+    if options.units and not RUNNABLE[options.name].size.units:
         parser.error(f"{options.name} has a fixed number of units")
     return options
 
@@ -64,7 +65,7 @@ def main(arguments):
 
 
 def run(options):
-    benchmark = BENCHMARKS[options.name]
+    benchmark = RUNNABLE[options.name]
     overrides = {name: value for name in ("accounts", "seconds", "units") if (value := getattr(options, name))}
     size = dataclasses.replace(benchmark.size, **overrides)
     comparison = harness.measure(benchmark, size, options.samples)

@@ -10,12 +10,10 @@ from . import Error
 PATH = "verify/parts.toml"
 # A part that runs longer fails, and has to be split.
 MINUTES_MAX = 10
-# The limit for a part with `long = true`: a benchmark whose data takes so long to build that it cannot be split.
-LONG_MINUTES_MAX = 90
 # An entry with one of these keys stands for one part per item. The values are the prefixes of the parts' names.
 LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
 KINDS = ["tests", "command", *LISTS]
-OPTIONS = ["name", "minutes", "long", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
+OPTIONS = ["name", "minutes", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
 MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
 
@@ -54,10 +52,6 @@ class Part:
     tiers: list
     excepted: list
     arguments: list
-
-    @property
-    def is_long(self):
-        return self.minutes > MINUTES_MAX
 
     def selects(self, test):
         if self.kind != "tests" or test.tier not in self.tiers:
@@ -102,9 +96,8 @@ class Catalog:
             raise Error(f"{PATH}: unknown key {', '.join(unknown)} in {entry}")
         if unknown := set(entry.get("needs", [])) - set(self.needs):
             raise Error(f"{PATH}: unknown need {', '.join(unknown)} in {entry}")
-        minutes_max = LONG_MINUTES_MAX if entry.get("long") else MINUTES_MAX
-        if not 0 < entry.get("minutes", 0) <= minutes_max:
-            raise Error(f"{PATH}: minutes must be above 0 and at most {minutes_max}; split a longer part: {entry}")
+        if not 0 < entry.get("minutes", 0) <= MINUTES_MAX:
+            raise Error(f"{PATH}: minutes must be above 0 and at most {MINUTES_MAX}; split a longer part: {entry}")
 
         kind = kinds[0]
         if kind in LISTS:

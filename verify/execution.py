@@ -96,7 +96,7 @@ class Executor:
         try:
             started_at = time.monotonic()
             status = injector.run(part, self.log(part), self._limit_s)
-            result = self._judge(status, self.log(part).read_text(errors="replace"), injector.scratch, self._limit_s)
+            result = self._judge(status, self.log(part).read_text(errors="replace"), injector.scratch)
             result.seconds = round(time.monotonic() - started_at)
             return result
         finally:
@@ -105,12 +105,11 @@ class Executor:
 
     def _run_in(self, part, scratch):
         env = self._environment(part, scratch)
-        limit_s = self._limit_s * (2 * part.minutes / MINUTES_MAX if part.is_long else 1)
 
         def execute(command):
             started_at = time.monotonic()
-            status = self._supervisor.run(command, self.log(part), env, limit_s)
-            result = self._judge(status, self.log(part).read_text(errors="replace"), scratch, limit_s)
+            status = self._supervisor.run(command, self.log(part), env, self._limit_s)
+            result = self._judge(status, self.log(part).read_text(errors="replace"), scratch)
             result.seconds = round(time.monotonic() - started_at)
             return result
 
@@ -125,11 +124,11 @@ class Executor:
             case _:
                 return execute(["bash", "-euo", "pipefail", "-c", part.subject])
 
-    def _judge(self, status, output, scratch, limit_s):
+    def _judge(self, status, output, scratch):
         if text := environment.violations(scratch / "violations"):
             result = Result(FAILED, f"ledger invariants were violated: {' '.join(text.split())[:300]}")
         elif status is None:
-            result = Result(FAILED, f"timed out after {limit_s / 60:g} min")
+            result = Result(FAILED, f"timed out after {self._limit_s / 60:g} min")
         elif status == EXIT_NOT_RUN:
             result = Result(NOT_RUN, output.strip().rpartition("\n")[2].strip()[:200])
         elif status != 0:

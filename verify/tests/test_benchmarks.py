@@ -124,7 +124,7 @@ class Harness(unittest.TestCase):
 class Publication(unittest.TestCase):
     def test_each_benchmark_is_one_part_on_the_release_build(self):
         parts = Catalog(ROOT).select(["bench"])
-        self.assertLessEqual(len(BENCHMARKS), 14, "delete a benchmark for each new one; see bench/README.md")
+        self.assertLessEqual(len(BENCHMARKS), 12, "delete a benchmark for each new one; see bench/README.md")
         self.assertEqual({part.name: part.subject for part in parts}, {f"bench/{name}": f"bench/run {name}" for name in BENCHMARKS})
         self.assertTrue(all(part.is_optimized for part in parts))
 

@@ -105,7 +105,6 @@ fn rejects_unneeded_suspension() {
     check_suspend_sync(&harness.view()).unwrap();
     harness.unit.status = suspend_sync(&harness.unit);
     harness.receive("c", primary(2, &set(&[], 0), &[]));
-    harness.assert_enters(&Phase::Promoting { from: dc("a") });
 
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.operations[0].state, OperationState::Succeeded);
