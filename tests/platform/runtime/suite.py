@@ -27,9 +27,10 @@ from nacos import Nacos
 from processes import Processes
 from rotation import Rotation
 from sql_compatibility import Postgres
+from standbys import Standbys
 
 __all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Members", "Nacos", "Pipelines", "Postgres", "Processes"]
-__all__ += ["Rollouts", "Rotation", "Singletons", "Standards", "Waves"]
+__all__ += ["Rollouts", "Rotation", "Singletons", "Standards", "Standbys", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

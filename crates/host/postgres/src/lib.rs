@@ -87,6 +87,7 @@ pub use import::{Import, ReverseReplication};
 pub use installation::Installation;
 pub use logical::LogicalReplication;
 pub use logical::divergence::DivergenceMonitor;
+pub use masking::maskable_tables;
 pub use metrics::collect_metrics;
 pub use postmaster::PostmasterWatch;
 pub use replica::Replica;

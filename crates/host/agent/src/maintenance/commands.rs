@@ -82,7 +82,9 @@ impl Maintenance {
                 self.refresh_copies().await;
                 json!(restored)
             }
-            Command::ListMaskableTables => json!(self.replica.maskable_tables().await?),
+            Command::ListMaskableTables => {
+                json!(dujiang_postgres::maskable_tables(&self.replica).await?)
+            }
             Command::OpenWritableCopy { copy, origin } => {
                 let server = Box::pin(self.open_writable(&copy)).await?;
                 json!(Box::pin(server.inspect(&origin)).await?)

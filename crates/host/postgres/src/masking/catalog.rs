@@ -22,13 +22,11 @@ fn belongs_to_platform(table: &Table) -> bool {
     table.name.starts_with(SDK_PREFIX) || dujiang_outbox::OBJECTS.contains(&table.name.as_str())
 }
 
-impl Replica {
-    /// The application's tables for whose columns a masking policy needs rules. Reads only the catalogs.
-    pub async fn maskable_tables(&self) -> Result<Vec<Table>, PostgresError> {
-        let mut tables = list_tables(self).await?;
-        tables.retain(|table| !belongs_to_platform(table));
-        Ok(tables)
-    }
+/// The application's tables for whose columns a masking policy needs rules. Reads only the catalogs.
+pub async fn maskable_tables(replica: &Replica) -> Result<Vec<Table>, PostgresError> {
+    let mut tables = list_tables(replica).await?;
+    tables.retain(|table| !belongs_to_platform(table));
+    Ok(tables)
 }
 
 async fn list_tables(replica: &Replica) -> Result<Vec<Table>, PostgresError> {

@@ -15,4 +15,5 @@ mod rows;
 mod scramble;
 mod transfer;
 
+pub use catalog::maskable_tables;
 pub(crate) use transfer::MaskedTransfer;

@@ -30,9 +30,9 @@ use crate::state::Upstream;
 
 /// The amount of rows that is masked in one piece, on a thread that may block.
 const BATCH_BYTES: usize = 256 << 10;
-/// Settings under which `COPY` writes every value exactly, and in the format that the rules expect.
-const OUTPUT_FORMAT: &str =
-    "SET bytea_output = hex; SET extra_float_digits = 3; SET IntervalStyle = postgres";
+/// Settings under which `COPY` writes every value exactly, and in the format that the rules expect. The reader may pause
+/// for any time while the masked database is busy.
+const READER_SETTINGS: &str = "SET bytea_output = hex; SET extra_float_digits = 3; SET IntervalStyle = postgres; SET tcp_user_timeout = 0";
 /// Removes custom settings of roles, such as `app.signing_key`, because applications keep secrets in them.
 const REMOVE_CUSTOM_SETTINGS: &str = "UPDATE pg_db_role_setting
     SET setconfig = ARRAY(SELECT setting FROM unnest(setconfig) AS setting WHERE setting !~ '^[^=]*[.]');
@@ -128,7 +128,8 @@ impl MaskedTransfer<'_> {
         };
         let sql = executable_sql(&settings.installation.run(dump).await?, version);
 
-        // The functions behind an index or a view may rely on the usual search path.
+        // Indexes and materialized views are computed under the application's usual settings.
+        let sql = sql.replacen("SET row_security = off;", "", 1);
         Ok(sql.replacen("'search_path', ''", "'search_path', 'public'", 1))
     }
 
@@ -147,7 +148,9 @@ impl MaskedTransfer<'_> {
     async fn copy_tables(self, plans: Vec<TablePlan>, key: &Secret) -> Result<(), PostgresError> {
         let reader = self.original.maintenance_session().await?;
         let writer = self.masked.maintenance_session().await?;
-        reader.rows("configure the session", OUTPUT_FORMAT).await?;
+        reader
+            .rows("configure the session", READER_SETTINGS)
+            .await?;
         writer
             .rows("configure the session", "SET search_path = public")
             .await?;

@@ -6,11 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules whose types borrow a replica.
-const PROCEDURES: [&str; 6] = [
+const PROCEDURES: [&str; 7] = [
     "backup",
     "dump",
     "import",
     "logical",
+    "masking",
     "reconciliation",
     "rewind",
 ];

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Activation;
@@ -13,14 +14,16 @@ use dujiang_postgres::backup::{
     Archiver, CopyServer, Repository, install_activated_copy, list_copies, remove_unmasked_data,
     restore_masked,
 };
-use dujiang_postgres::{Replica, Settings};
+use dujiang_postgres::{Replica, Settings, maskable_tables};
 use dujiang_types::{Epoch, SlotRange};
 use jiff::Timestamp;
 use serde_json::{from_value, json};
 
 use crate::fixtures::{TTL_LONG_MS, primary, promote};
 use crate::lineage::source_of;
-use crate::support::{Node, dc, set, settings, temp_dir, wait_for};
+use crate::support::{Node, dc, set, settings, temp_dir};
+
+const POLL: Duration = Duration::from_millis(10);
 
 fn masking() -> Masking {
     let tables = json!({
@@ -67,7 +70,7 @@ async fn back_up(dir: &Path) -> (BackupSource, Arc<Replica>) {
         "ALTER ROLE app SET app.key = 'CANARY'; ALTER ROLE app SET timezone = 'Asia/Shanghai'";
     admin.batch_execute(defaults).await.unwrap();
 
-    let tables = node.replica.maskable_tables().await.unwrap();
+    let tables = maskable_tables(&node.replica).await.unwrap();
     for (column, rule, expected) in [
         ("day", MaskingRule::Year, "is a partition key"),
         (
@@ -204,9 +207,14 @@ async fn failed_or_interrupted_masking_leaves_nothing() {
 
     // The restore makes no progress while the condition is checked, and the directory exists for many checks.
     let unmasked = copy_dir.join("copies/unmasked/pgdata");
+    let restored = async {
+        while !unmasked.exists() {
+            tokio::time::sleep(POLL).await;
+        }
+    };
     tokio::select! {
         biased;
-        () = wait_for("the unmasked data", || unmasked.exists()) => {}
+        () = restored => {}
         outcome = restore(masking()) => panic!("{outcome:?}"),
     }
     assert!(list_copies(owner).unwrap().is_empty());
@@ -218,6 +226,7 @@ async fn failed_or_interrupted_masking_leaves_nothing() {
     let removal = async {
         while unmasked.exists() {
             Box::pin(remove_unmasked_data(owner)).await.unwrap();
+            tokio::time::sleep(POLL).await;
         }
     };
     tokio::time::timeout(4 * crate::support::TIMEOUT, removal)
