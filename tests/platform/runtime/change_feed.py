@@ -18,7 +18,7 @@ sys.dont_write_bytecode = True
 
 import cluster
 from applications import WORKSPACE
-from cluster import DATA_CENTERS, dujiang, psql, unique, wait_for
+from cluster import DATA, DATA_CENTERS, dujiang, psql, unique, wait_for
 from deployments import ROOT, member, report
 
 SOURCE, CONSUMER, FEED = "till", "warehouse", "sales"
@@ -44,10 +44,10 @@ def connect(prefix):
 
 
 def wait_for_state(state):
-    def has_state(status):
-        return status["units"] and all(unit["state"] == state for unit in status["units"].values())
+    def observe():
+        return cluster.get("feed", FEED)["status"]["units"].get(SOURCE, {})
 
-    return wait_for(f"the state {state}", lambda: cluster.get("feed", FEED)["status"], has_state, TIMEOUT)
+    return wait_for(f"the state {state}", observe, lambda unit: unit.get("state") == state, TIMEOUT)
 
 
 def received(table):
@@ -113,10 +113,15 @@ def upgrade():
         verify()
 
 
+def consumer_log():
+    files = DATA.glob(f"dc/*/log/*{cluster.id_of('application', CONSUMER)}*")
+    return "".join(file.read_text(errors="replace") for file in files)
+
+
 def assert_stopped(cause):
     """Both the status and Debezium's log name the cause."""
-    assert cause in wait_for_state("Stopped")["conditions"][0]["reason"]
-    wait_for("Debezium's error", lambda: cause in dujiang("app", "logs", CONSUMER))
+    assert cause in wait_for_state("Stopped")["reason"]
+    wait_for("Debezium's error", lambda: cause in consumer_log())
     report(dujiang("db", "feed", "status"))
 
 
@@ -134,7 +139,7 @@ def restore():
     assert_stopped("was restored")
 
     dujiang("db", "feed", "restart", FEED)
-    wait_for("the refusal of the old offset", lambda: "no longer available" in dujiang("app", "logs", CONSUMER))
+    wait_for("the refusal of the old offset", lambda: "no longer available" in consumer_log())
     connect(unique(SOURCE))
 
 

@@ -8,6 +8,10 @@ DECLARE
     target relations;
     first CONSTANT bigint := clock_position();
 BEGIN
+    -- A snapshot would have the other unit's rows, and the feed would then report their deletion.
+    IF EXISTS (SELECT FROM dujiang.slots WHERE needs_cleanup) THEN
+        RAISE EXCEPTION 'the cleanup after a split has not finished';
+    END IF;
     FOR target IN SELECT relations.* FROM relations JOIN feeds ON id = feed WHERE role = feed_role LOOP
         PERFORM attach(target) WHERE NOT is_attached(target);
         IF target.is_root THEN
@@ -35,16 +39,25 @@ BEGIN
         -- The constants approximate the tuple headers and index entries of a transaction and of a change.
         measured AS (
             SELECT * FROM taken, LATERAL (
-                SELECT count(*) + 3 AS length, max(number) AS last_number, 120 + sum(110 + octet_length(old_row) + octet_length(new_row)) AS bytes
+                SELECT count(*) + 3 AS length, max(number) AS last_number, 120 + sum(110 + octet_length(old_row) + octet_length(new_row)) AS bytes,
+                    max(octet_length(old_row)::bigint + octet_length(new_row)) AS largest
                 FROM changes WHERE feed = own.id AND transaction = taken.transaction HAVING count(*) > 0) AS sizes),
         inserted AS (
             INSERT INTO transactions
             SELECT own.id, base + sum(length) OVER earlier, base + sum(length) OVER earlier - length + 1, transaction,
                 own.total_bytes + sum(bytes) OVER earlier - bytes, now()
             FROM measured WINDOW earlier AS (ORDER BY last_number ROWS UNBOUNDED PRECEDING))
-        UPDATE feeds SET (head, total_bytes) = (SELECT base + sum(length), own.total_bytes + sum(bytes) FROM measured)
+        -- A sidecar accepts messages of up to 64 MiB.
+        UPDATE feeds SET (head, total_bytes, stop_reason) = (
+            SELECT base + sum(length), own.total_bytes + sum(bytes), CASE WHEN max(largest) > 32 << 20 THEN 'a change is larger than 32 MiB' END
+            FROM measured)
         WHERE id = own.id AND EXISTS (TABLE measured);
     END LOOP;
+
+    DELETE FROM pending WHERE feed = 0;
+    IF FOUND THEN
+        PERFORM follow_schema();
+    END IF;
 END
 $$;
 
@@ -77,6 +90,9 @@ BEGIN
 
     PERFORM stop(id, format('the consumer fell more than %s MiB behind', limit_bytes >> 20)) FROM feeds
     WHERE id = own.id AND (backlog(feeds, confirmed)).bytes > limit_bytes;
+EXCEPTION WHEN lock_not_available THEN
+    -- An open transaction is stopping this feed. The other feeds must not wait for that transaction.
+    NULL;
 END
 $$;
 
@@ -120,7 +136,7 @@ CREATE FUNCTION exposure(own feeds) RETURNS text STABLE BEGIN ATOMIC
         AND nspname || '.' || relname <> ALL (own.tables)
         AND has_schema_privilege(to_regrole(own.role), n.oid, 'USAGE') AND has_any_column_privilege(to_regrole(own.role), c.oid, 'SELECT')
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))
-    ORDER BY c.oid LIMIT 1;
+    ORDER BY 1 LIMIT 1;
 END;
 
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA pg_dujiang_feed FROM PUBLIC;

@@ -33,6 +33,9 @@ SELECT tree.*, CASE
         WHEN relation IS NULL THEN format('the table %s does not exist', name)
         WHEN relkind NOT IN ('r', 'p') OR relpersistence <> 'p' OR relispartition = is_root
             THEN format('%s must be a logged table that is not a partition, and from which no table inherits', name)
+        -- Two rows can then have the same key for a moment, and a consumer would delete the wrong row.
+        WHEN EXISTS (SELECT FROM pg_index WHERE indrelid = relation AND indisprimary AND NOT indimmediate)
+            THEN format('the primary key of %s must not be deferrable', name)
     END AS obstacle,
     CASE relkind WHEN 'r' THEN '{INSERT,UPDATE,DELETE}'::text[] END || CASE WHEN is_root THEN '{TRUNCATE}'::text[] ELSE '{}' END AS events,
     jsonb_build_object('table', name, 'columns', ARRAY(
@@ -99,6 +102,8 @@ BEGIN
             PERFORM stop(target.feed, target.obstacle);
         ELSIF is_attached(target) THEN
             CONTINUE;
+        ELSIF cardinality(target.installed) = cardinality(target.events) AND session_user = 'dujiang' THEN
+            PERFORM stop(target.feed, format('the feed has missed a change of the columns of %s', target.name));
         ELSIF cardinality(target.installed) = cardinality(target.events) THEN
             PERFORM attach(target);
         ELSIF target.is_root OR cardinality(target.installed) > 0 THEN
@@ -122,6 +127,18 @@ BEGIN
         RETURN;
     END IF;
     PERFORM follow_schema();
+    -- An older snapshot can hide a new partition or column. Feed 0 asks the agent to check before it delivers this transaction.
+    INSERT INTO pending SELECT 0, pg_current_xact_id()::text::bigint + transaction_offset()
+    WHERE current_setting('transaction_isolation') <> 'read committed' ON CONFLICT DO NOTHING;
 END
 $$;
 CREATE EVENT TRIGGER dujiang_feed_after_ddl ON ddl_command_end EXECUTE FUNCTION after_ddl();
+
+-- ALTER TABLE can compute new values for all rows, and fires no trigger. The reasons 2 and 4 are a new default and a new type.
+CREATE FUNCTION before_rewrite() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off AS $$
+BEGIN
+    PERFORM stop(feed, format('a schema change has rewritten the rows of %s', name)) FROM relations JOIN feeds ON id = feed
+    WHERE relation = pg_event_trigger_table_rewrite_oid() AND pg_event_trigger_table_rewrite_reason() & 6 <> 0 AND epoch IS NOT NULL;
+END
+$$;
+CREATE EVENT TRIGGER dujiang_feed_before_rewrite ON table_rewrite EXECUTE FUNCTION before_rewrite();

@@ -10,6 +10,7 @@ use tokio_postgres::error::SqlState;
 use crate::drift::{run, sqlstate};
 use crate::fixtures::primary;
 use crate::logical::{assert_holds, replicate};
+use crate::reconciliation::promote_again;
 use crate::support::{Node, set, temp_dir};
 
 const ROLE: &str = "dujiang_feed_a_0";
@@ -76,7 +77,7 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
         &["SAVEPOINT s; DELETE FROM orders; ROLLBACK TO s; COMMIT"],
     )
     .await;
-    let later = "ALTER TABLE orders ADD day date, ALTER id SET DEFAULT 0, ALTER note TYPE varchar(9); SET DateStyle = German;
+    let later = "ALTER TABLE orders ADD day date, ALTER id SET DEFAULT 0, ALTER note TYPE varchar; SET DateStyle = German;
         CREATE TABLE second PARTITION OF orders DEFAULT; UPDATE orders SET id = 101, day = '2030-01-02' WHERE id = 1;
         ALTER TABLE orders DETACH PARTITION second; DELETE FROM second; TRUNCATE orders";
     run(&app, &[later]).await;
@@ -118,6 +119,16 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
 
     run(&app, &["GRANT SELECT ON secrets TO PUBLIC"]).await;
     assert_eq!(sqlstate(&consumer, "SELECT enter()").await, refused);
+
+    // The transaction that adds the column cannot see the new partition.
+    run(&slow, &["BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT"]).await;
+    run(&app, &["CREATE TABLE third PARTITION OF orders DEFAULT"]).await;
+    run(&slow, &["ALTER TABLE orders ADD extra int; COMMIT"]).await;
+    keeper.advance().await.unwrap();
+    assert_eq!(
+        keeper.reports().await.unwrap()[ROLE].state,
+        FeedState::Stopped
+    );
 }
 
 #[tokio::test]
@@ -147,7 +158,19 @@ async fn feed_stops_instead_of_skipping_changes() {
             "DO $$ BEGIN EXECUTE format('DROP TRIGGER %I ON first', min(tgname)) FROM pg_trigger WHERE tgrelid = 'first'::regclass; END $$",
             "lost a trigger",
         ),
+        (
+            "ALTER TABLE orders ALTER note TYPE text USING upper(note)",
+            "rewritten",
+        ),
+        (
+            "INSERT INTO orders VALUES (2, repeat('x', 34000000))",
+            "larger than",
+        ),
         ("SELECT", "restored"),
+        (
+            "ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (id) DEFERRABLE",
+            "deferrable",
+        ),
     ];
     for (restarts, (statement, cause)) in causes.into_iter().enumerate() {
         let role = format!("dujiang_feed_a_{restarts}");
@@ -208,4 +231,19 @@ async fn unread_changes_keep_their_positions_through_an_upgrade() {
         "I(1,copied) U(1,copied)(1,replicated) U(1,replicated)(1,pending) D(1,pending)"
     );
     assert_eq!(after[..2], before);
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn promotion_without_proof_stops_the_feed() {
+    let dir = temp_dir();
+    let (node, _lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    node.replica.open_admission().await.unwrap();
+    run(&node.connect().await.unwrap(), &[SCHEMA]).await;
+    keeper(&node, vec![binding(ROLE)]).await;
+
+    // No agent has looked at the feed since the promotion.
+    Box::pin(promote_again(&node, 2)).await;
+    let refusal = consumer(&node).await.batch_execute("SELECT enter()").await;
+    assert!(format!("{refusal:?}").contains("promotion without proof"));
 }

@@ -193,7 +193,7 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
 }
 
 /// Restarts the node as the primary of `epoch`, in a unit whose promotion under epoch 2 had no proof.
-async fn promote_again(node: &Node, epoch: u64) {
+pub(crate) async fn promote_again(node: &Node, epoch: u64) {
     let replica = &node.replica;
     replica.stop_now().await.unwrap();
     replica.start().await.unwrap();

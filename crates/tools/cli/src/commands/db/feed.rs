@@ -69,6 +69,9 @@ Example:
     Restart {
         /// The feed
         name: String,
+        /// Restart only in this unit, even if the feed has not stopped there; discards the unit's backlog
+        #[arg(long)]
+        unit: Option<String>,
     },
 }
 
@@ -86,8 +89,11 @@ async fn execute(client: &Client, command: &Command, format: Format) -> Result<(
         Command::Config { name, unit } => {
             return print_config(&feeds.get(name).await?, unit.as_deref(), format);
         }
-        Command::Restart { name } => {
-            edit(client, name, |old| restarted(edit::existing(old, name)?)).await?
+        Command::Restart { name, unit } => {
+            edit(client, name, |old| {
+                restarted(edit::existing(old, name)?, unit.as_deref())
+            })
+            .await?
         }
         Command::Create {
             name,
@@ -110,18 +116,22 @@ async fn execute(client: &Client, command: &Command, format: Format) -> Result<(
     edit::print::<ChangeFeedSpec>(response, format)
 }
 
-fn restarted(mut feed: ChangeFeed) -> Result<ChangeFeedSpec, Failure> {
+fn restarted(mut feed: ChangeFeed, only: Option<&str>) -> Result<ChangeFeedSpec, Failure> {
     let is_current = feed.status.observed_generation == feed.metadata.generation;
-    if !is_current || feed.status.state != FeedState::Stopped {
-        return Err(Failure::rejected("the feed has not stopped in any unit")
-            .hint("see `dujiang db feed status`"));
+    let mut units = feed.status.units;
+    units.retain(|unit, report| match only {
+        Some(only) => only == unit,
+        None => is_current && report.state == FeedState::Stopped,
+    });
+    if units.is_empty() {
+        return Err(Failure::rejected("the feed has no unit to restart").hint(
+            "see `dujiang db feed status`; `--unit` also restarts a feed that has not stopped",
+        ));
     }
 
-    for (unit, report) in feed.status.units {
-        if report.state == FeedState::Stopped {
-            let count = feed.spec.restarts.entry(unit).or_default();
-            *count = count.saturating_add(1);
-        }
+    for unit in units.into_keys() {
+        let count = feed.spec.restarts.entry(unit).or_default();
+        *count = count.saturating_add(1);
     }
     Ok(feed.spec)
 }

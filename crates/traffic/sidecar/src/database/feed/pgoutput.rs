@@ -17,7 +17,9 @@ const POSTGRES_EPOCH_MICROSECONDS: i64 = 946_684_800_000_000;
 const LAYOUTS_MAX: usize = 1_024;
 
 fn damaged() -> io::Error {
-    invalid("a stored change is incomplete or does not match its table; restart the change feed")
+    invalid(
+        "a stored change is incomplete or does not match its table; run `dujiang db feed restart` with `--unit`",
+    )
 }
 
 /// A table and its columns at the time of a change: the result of `pg_dujiang_feed.describe`.

@@ -9,7 +9,7 @@ use dujiang_types::validation::join;
 use futures_util::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::command::Command;
 use super::connection::{Connection, Provers, is_refusal};
@@ -20,6 +20,7 @@ use crate::database::wire::{Fatal, Message, fill, frame};
 
 /// How long a new connection waits for a primary. It is longer than a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The most bytes of a response that are collected for one proof.
 const BATCH_BYTES: usize = 1 << 20;
@@ -97,8 +98,20 @@ pub(in crate::database) async fn serve(
     greeting.unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
     client.write_all(&greeting).await?;
 
-    relay(client, &mut connection, login.is_replication).await?;
+    let result = relay(client, &mut connection, login.is_replication).await;
     connection.server.close().await;
+
+    if let Err(error) = result {
+        tracing::warn!(reason = error.message, "closing a change feed");
+
+        // Closing a socket with unread status updates resets the connection, and the consumer would not get the error.
+        let report = async {
+            client.write_all(&error.encode()).await?;
+            client.shutdown().await?;
+            tokio::io::copy(client, &mut tokio::io::sink()).await
+        };
+        let _ = timeout(CLOSE_TIMEOUT, report).await;
+    }
     Ok(())
 }
 

@@ -4,10 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::connection::{Connection, QUERY_TIMEOUT, is_refusal, value};
 use super::pgoutput::{Change, Encoder, confirmed_position};
@@ -17,6 +16,8 @@ use crate::database::wire::{Fatal, Message, frame};
 
 /// The pause after a read that has found no changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A frozen consumer must make way for its replacement. This is the default of `wal_sender_timeout`.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The body of `CopyBothResponse`: text format, and no columns.
 const COPY_BOTH: [u8; 3] = [0; 3];
 
@@ -42,31 +43,49 @@ pub(super) async fn stream_changes(
 
     let mut encoder = Encoder::new(start);
     let mut confirmed = start;
+    let mut output = BytesMut::new();
+    let mut heard_at = Instant::now();
+    let mut read_at = Instant::now();
+    let (mut reader, mut writer) = client.split();
+
     loop {
-        while let Some(message) = Message::read(client, received).now_or_never() {
-            match message {
+        tokio::select! {
+            biased;
+            message = Message::read(&mut reader, received) => match message {
                 Ok(message) if message.kind() == frontend::COPY_DATA => {
-                    // A consumer cannot confirm what this stream has not sent.
+                    // A consumer cannot confirm what this stream has not read.
                     let position = confirmed_position(message.body()).unwrap_or_default();
                     confirmed = confirmed.max(position.min(encoder.cursor().0));
+                    heard_at = Instant::now();
                 }
-                Ok(message) if message.kind() == frontend::COPY_DONE => {
-                    return end_stream(client, connection).await.map(|()| true);
-                }
+                Ok(message) if message.kind() == frontend::COPY_DONE => break,
                 _ => return Ok(false),
+            },
+            () = sleep_until(heard_at + SILENCE_TIMEOUT) => {
+                tracing::warn!("closing the change feed of a consumer that sends no status updates");
+                return Ok(false);
+            }
+            written = writer.write_buf(&mut output), if !output.is_empty() => {
+                written?;
+            }
+            () = sleep_until(read_at), if output.is_empty() => {
+                if !read_changes(connection, &mut encoder, confirmed).await? {
+                    encoder.keepalive();
+                    read_at = Instant::now() + POLL_INTERVAL;
+                }
+                output = encoder.take();
             }
         }
-
-        let has_changes = read_changes(connection, &mut encoder, confirmed).await?;
-        if !has_changes {
-            encoder.keepalive();
-        }
-        client.write_all(&encoder.take()).await?;
-
-        if !has_changes {
-            sleep(POLL_INTERVAL).await;
-        }
     }
+
+    let close = "RESET application_name; SELECT pg_dujiang_feed.close_stream()";
+    value(&mut connection.server, close).await?;
+
+    output.unsplit(frame(Some(backend::COPY_DONE), b""));
+    output.unsplit(frame(Some(backend::COMMAND_COMPLETE), b"COPY 0\0"));
+    output.unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
+    writer.write_all(&output).await?;
+    Ok(true)
 }
 
 /// Encodes the next batch of changes, once that batch is proven to be replicated. Returns whether there was any change.
@@ -94,14 +113,4 @@ async fn read_changes(
     }
 
     Ok(true)
-}
-
-async fn end_stream(client: &mut TcpStream, connection: &mut Connection) -> Result<(), Fatal> {
-    let close = "RESET application_name; SELECT pg_dujiang_feed.close_stream()";
-    value(&mut connection.server, close).await?;
-
-    let mut end = frame(Some(backend::COPY_DONE), b"");
-    end.unsplit(frame(Some(backend::COMMAND_COMPLETE), b"COPY 0\0"));
-    end.unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
-    Ok(client.write_all(&end).await?)
 }
