@@ -307,7 +307,7 @@ async fn dump_is_refused_until_the_zone_allows_its_extensions() {
         ..
     } = Box::pin(setup("")).await;
     let params =
-        json!({"database": UNIT, "sha256": "0".repeat(64), "extensions": ["cube", "postgis"]});
+        json!({"database": UNIT, "sha256": "0".repeat(64), "extensions": ["cube", "orafce"]});
     let import = || {
         let request = server.request(Method::POST, "/v1/operations?dry_run=true");
         request
@@ -317,11 +317,11 @@ async fn dump_is_refused_until_the_zone_allows_its_extensions() {
 
     let refusal = import().await.unwrap().text().await.unwrap();
     assert!(
-        refusal.contains("postgis is not allowed in this zone"),
+        refusal.contains("orafce is not allowed in this zone"),
         "{refusal}"
     );
 
-    let zone = json!({"spec": {"approval": true, "database_extensions": ["postgis"]}});
+    let zone = json!({"spec": {"approval": true, "database_extensions": ["orafce"]}});
     let request = server
         .request(Method::PUT, "/v1/zones/internal")
         .json(&zone);

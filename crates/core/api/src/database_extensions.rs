@@ -45,14 +45,7 @@ const ALWAYS_ACCEPTED: [&str; 6] = [
 ///
 /// All databases of a host run as one Unix user. Before you add an extension, check that an ordinary role cannot use it
 /// to read a file, open a connection or run a program. ADR 0163 lists the other requirements.
-pub const OPTIONAL: [&str; 6] = [
-    "bloom",
-    "earthdistance",
-    "moddatetime",
-    "orafce",
-    PGAUDIT,
-    "postgis",
-];
+pub const OPTIONAL: [&str; 5] = ["bloom", "earthdistance", "moddatetime", "orafce", PGAUDIT];
 
 /// The name of the extension pgAudit, and of its library.
 pub const PGAUDIT: &str = "pgaudit";
@@ -112,11 +105,11 @@ mod tests {
     #[test]
     fn zone_cannot_allow_access_to_the_host() {
         for (name, is_valid) in [
-            ("postgis", true),
+            ("orafce", true),
             ("file_fdw", false),
             ("dblink", false),
             ("plpython3u", false),
-            ("postgis_raster", false),
+            ("postgis", false),
         ] {
             let mut errors = FieldErrors::default();
             validate_allowed("spec", &[name.to_owned()].into(), &mut errors);

@@ -50,6 +50,10 @@ BEGIN
             EXECUTE format('ALTER EXTENSION %1$I DROP ROUTINE %2$s; REVOKE ALL ON ROUTINE %2$s FROM PUBLIC;
                 ALTER EXTENSION %1$I ADD ROUTINE %2$s', extension, routine.name);
         END IF;
+        -- In orafce 4.1, a null argument crashes the server.
+        IF starts_with(routine.name::text, 'oracle.remainder(') THEN
+            EXECUTE format('ALTER FUNCTION %s STRICT', routine.name);
+        END IF;
         -- Dumps and logical replication have an empty search path, with which an index on ll_to_earth() fails before version 1.2.
         IF extension = 'earthdistance' AND routine.has_text_body THEN
             EXECUTE format('ALTER FUNCTION %s SET search_path = %s, %s, pg_temp', routine.name, entry.extnamespace::regnamespace,

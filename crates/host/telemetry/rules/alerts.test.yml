@@ -908,10 +908,8 @@ tests:
   - name: retention at risk before and after the first early deletion
     interval: 1m
     input_series:
-      - { series: 'prometheus_tsdb_storage_blocks_bytes{job="prometheus",dc="a"}', values: "60x7 75x7 50x7" }
-      - { series: 'prometheus_tsdb_wal_storage_size_bytes{job="prometheus",dc="a"}', values: "10x23" }
-      - { series: 'prometheus_tsdb_retention_limit_bytes{job="prometheus",dc="a"}', values: "100x23" }
-      - { series: 'prometheus_tsdb_size_retentions_total{job="prometheus",dc="a"}', values: "0x15 1x7" }
+      - { series: 'dujiang_telemetry_storage_usage_ratio{job="telemetry",process="prometheus",dc="a"}', values: "0.7x7 0.85x7 0.6x7" }
+      - { series: 'prometheus_tsdb_size_retentions_total{job="prometheus",process="prometheus",dc="a"}', values: "0x15 1x7" }
       - { series: 'dujiang_logs_storage_usage_ratio{job="telemetry",dc="a",host="a1"}', values: "0.7x7 0.85x15" }
     alert_rule_test:
       - { eval_time: 7m, alertname: MetricsRetentionAtRisk }
@@ -919,14 +917,14 @@ tests:
       - eval_time: 14m
         alertname: MetricsRetentionAtRisk
         exp_alerts:
-          - exp_labels: { severity: warning, dc: a, job: prometheus }
+          - exp_labels: { severity: warning, dc: a, process: prometheus }
             exp_annotations:
               summary: "The metrics of prometheus in a have reached 80% of their size limit, at which old metrics are deleted early"
               runbook_url: docs/runbooks/MetricsRetentionAtRisk.md
       - eval_time: 22m
         alertname: MetricsRetentionAtRisk
         exp_alerts:
-          - exp_labels: { severity: warning, dc: a, job: prometheus }
+          - exp_labels: { severity: warning, dc: a, process: prometheus }
             exp_annotations:
               summary: "The metrics of prometheus in a have reached 80% of their size limit, at which old metrics are deleted early"
               runbook_url: docs/runbooks/MetricsRetentionAtRisk.md

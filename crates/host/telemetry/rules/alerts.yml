@@ -838,14 +838,12 @@ groups:
       # 80%. The counter then keeps the alert firing until Prometheus restarts, which a change of the limit causes.
       - alert: MetricsRetentionAtRisk
         expr: |
-          max by (dc, job) (prometheus_tsdb_storage_blocks_bytes{job=~"prometheus|history", dujiang_collector=""})
-            + max by (dc, job) (prometheus_tsdb_wal_storage_size_bytes{job=~"prometheus|history", dujiang_collector=""})
-            > 0.8 * max by (dc, job) (prometheus_tsdb_retention_limit_bytes{job=~"prometheus|history", dujiang_collector=""})
-          or max by (dc, job) (prometheus_tsdb_size_retentions_total{job=~"prometheus|history", dujiang_collector=""} > 0)
+          max by (dc, process) (dujiang_telemetry_storage_usage_ratio{job="telemetry", process=~"prometheus|history"} > 0.8)
+          or max by (dc, process) (prometheus_tsdb_size_retentions_total{job=~"prometheus|history", dujiang_collector=""} > 0)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The metrics of {{ $labels.job }} in {{ $labels.dc }} have reached 80% of their size limit, at which old metrics are deleted early"
+          summary: "The metrics of {{ $labels.process }} in {{ $labels.dc }} have reached 80% of their size limit, at which old metrics are deleted early"
           runbook_url: docs/runbooks/MetricsRetentionAtRisk.md
       - alert: LogRetentionAtRisk
         expr: max by (dc, host) (dujiang_logs_storage_usage_ratio{job="telemetry"} > 0.8)

@@ -21,6 +21,7 @@ mod processes;
 mod remote_write;
 mod server;
 mod slo;
+mod storage_usage;
 mod takeover;
 mod traffic;
 mod unverified;

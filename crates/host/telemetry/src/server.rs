@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use dujiang_access::query_window::QueryWindow;
+use dujiang_api::telemetry::TelemetryRetention;
 use dujiang_logs::{Logs, Sender};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
@@ -34,7 +35,7 @@ use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
 use crate::takeover::{COLLECTING_PATH, NOTIFYING_PATH};
 use crate::webhook::{self, RELAY_PATH};
-use crate::{host, logs, remote_write, slo};
+use crate::{host, logs, remote_write, slo, storage_usage};
 
 /// The HTTP server's connection limits. Connections are closed after an hour, so that peers must present a current
 /// certificate.
@@ -113,6 +114,12 @@ struct App {
 }
 
 impl App {
+    fn retention(&self) -> TelemetryRetention {
+        self.inventory()
+            .and_then(|inventory| Some(inventory.data_center(&self.dc)?.telemetry.retention))
+            .unwrap_or_default()
+    }
+
     fn inventory(&self) -> Option<Arc<Inventory>> {
         self.servers.inventory.borrow().clone()
     }
@@ -248,6 +255,9 @@ async fn scrape(State(app): State<App>) -> Response {
         metrics.extend(host::collect());
         metrics.extend(app.processes.collect());
         metrics.extend(logs::collect(&app.servers.logs));
+        if app.servers.activity.borrow().is_collecting {
+            metrics.push(storage_usage::collect(&app.options.data, app.retention()));
+        }
 
         let name = app.options.identity.name();
         let inventory = app
@@ -340,11 +350,7 @@ async fn read(State(app): State<App>, request: Request) -> Response {
         .flat_map(|form| form_urlencoded::parse(form).into_owned())
         .collect();
     let window = QueryWindow::of(&endpoint, &parameters, now());
-    let retention = app
-        .inventory()
-        .and_then(|inventory| Some(inventory.data_center(&app.dc)?.telemetry.retention))
-        .unwrap_or_default();
-    let store = if window.start_s < now() - f64::from(retention.metrics_days) * DAY {
+    let store = if window.start_s < now() - f64::from(app.retention().metrics_days) * DAY {
         Store::LongTerm
     } else {
         Store::Recent

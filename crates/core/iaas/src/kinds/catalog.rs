@@ -36,7 +36,7 @@ pub struct ZoneSpec {
     /// Hours for which deleted machines, volumes and snapshots remain restorable.
     #[serde(default = "default_retention_hours")]
     pub retention_hours: u16,
-    /// The PostgreSQL extensions that applications may create besides the trusted extensions, such as `postgis`. Removing an entry drops nothing.
+    /// The PostgreSQL extensions that applications may create besides the trusted extensions, such as `orafce`. Removing an entry drops nothing.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub database_extensions: BTreeSet<String>,
 }

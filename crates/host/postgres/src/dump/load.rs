@@ -112,7 +112,7 @@ pub(super) async fn restore_from(
                 plain_tables = list_plain_tables(session).await?;
             }
 
-            // A dump has an empty COPY for a table of an extension, such as `spatial_ref_sys`, which the application
+            // A dump has an empty COPY for a table of an extension, such as `utl_file_dir`, which the application
             // may not write.
             let Some(first_chunk) = reader.data().await? else {
                 continue;

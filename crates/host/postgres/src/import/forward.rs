@@ -18,7 +18,7 @@ use crate::logical::comparison::refresh_and_compare;
 use crate::logical::declared_roles::{indirect_privileges, superuser_warnings};
 use crate::logical::divergence::DivergenceMonitor;
 use crate::logical::inventory::Privileges;
-use crate::logical::preflight::check_replicable;
+use crate::logical::preflight::{added_extension_rows, check_replicable};
 use crate::logical::publisher::publish;
 use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write_marker};
 use crate::logical::subscriber::{Start, major_version, subscribe};
@@ -142,6 +142,7 @@ impl Import<'_> {
         // This check reads the catalogs in a way that only the supported versions allow.
         if obstacles.is_empty() {
             obstacles = Box::pin(indirect_privileges(&remote, &local)).await?;
+            obstacles.extend(added_extension_rows(&remote).await?);
         }
         if !obstacles.is_empty() {
             return Err(PostgresError::State(format!(

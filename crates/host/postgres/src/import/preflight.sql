@@ -15,6 +15,13 @@ SELECT obstacle FROM (VALUES
         'it has a subscription, which would keep writing after the cutover'),
     (EXISTS (SELECT FROM pg_namespace WHERE nspname = 'dujiang'), 'it has a schema dujiang, so another import is not finalized')
 ) AS checks (applies, obstacle) WHERE applies
+-- Before version 1.2, the functions of earthdistance fail under the import's search path. A table with such an index cannot even be read.
+UNION ALL SELECT format('%s depends on the search path (run ALTER FUNCTION %s SET search_path = %s)',
+    proname, p.oid::regprocedure, pronamespace::regnamespace)
+FROM pg_extension AS e JOIN pg_depend ON (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e')
+JOIN pg_proc AS p ON (p.tableoid, p.oid) = (classid, objid)
+WHERE extname = 'earthdistance' AND prosrc ~ 'cube|earth' AND proconfig IS NULL AND EXISTS (
+    SELECT FROM pg_depend WHERE (refclassid, refobjid) = (p.tableoid, p.oid) AND classid <> 'pg_rewrite'::regclass)
 -- The way back would repeat their effects.
 UNION ALL SELECT format('%s also fires on a replica (enable it without ALWAYS or REPLICA)', pg_describe_object(tableoid, oid, 0)) FROM (
     SELECT tableoid, oid FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND tgname <> 'dujiang_seal'

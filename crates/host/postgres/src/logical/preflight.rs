@@ -37,9 +37,11 @@ fn abridge(mut findings: Vec<String>) -> Vec<String> {
     findings
 }
 
-/// Describes each table of an extension that has rows which the extension's script has not inserted, such as a custom
-/// coordinate system in `spatial_ref_sys`. A copy runs the script again, and would lack these rows.
-pub(super) async fn added_extension_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
+/// Describes each table of an extension that has rows which the extension's script has not inserted, such as a
+/// directory in orafce's `utl_file_dir`. A copy runs the script again, and would lack these rows.
+///
+/// Never call this in a superuser's session on a unit: the application can replace such a table by a view that runs its code.
+pub(crate) async fn added_extension_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
     // An extension declares the condition for such rows (PostgreSQL manual, "Extension Configuration Tables").
     let list = format!(
         "SELECT format('SELECT %L FROM %1$s %s LIMIT 1;', c.oid::regclass,
@@ -75,7 +77,7 @@ pub(crate) async fn check_replicable(session: &Session) -> Result<Vec<String>, P
         .rows_within(SETUP_TIMEOUT, "check the schema", &sql)
         .await?;
 
-    let mut obstacles = added_extension_rows(session).await?;
+    let mut obstacles = Vec::new();
     let mut notes = Vec::new();
     for row in &rows {
         // The application chooses the names, and they are shown in terminals.

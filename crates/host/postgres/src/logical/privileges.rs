@@ -16,6 +16,16 @@ const DESCRIPTION: usize = 0;
 const ESTABLISH: usize = 1;
 const REMOVE: usize = 2;
 
+/// A query for a hash of the owners and privileges of all objects that belong to extensions.
+const EXTENSION_ACCESS: &str = "SELECT concat(sum(hashtextextended(objects::text, 0))) FROM (
+        SELECT tableoid, oid, proacl::text FROM pg_proc
+        UNION ALL SELECT tableoid, oid, relacl::text FROM pg_class
+        UNION ALL SELECT 'pg_class'::regclass::oid, attrelid, attacl::text FROM pg_attribute WHERE attacl IS NOT NULL
+        UNION ALL SELECT tableoid, oid, nspacl::text FROM pg_namespace
+        UNION ALL SELECT tableoid, oid, typacl::text FROM pg_type
+        UNION ALL SELECT classid, objid, refobjid::text FROM pg_shdepend WHERE deptype = 'o'
+    ) AS objects (classid, objid, access) JOIN pg_depend USING (classid, objid) WHERE deptype = 'e'";
+
 async fn list(session: &Session) -> Result<Vec<SimpleQueryRow>, PostgresError> {
     let sql = format!(
         "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}), roles AS ({}),\n{}",
@@ -34,17 +44,24 @@ fn statements(rows: &[SimpleQueryRow], column: usize) -> SchemaObjects {
 }
 
 /// Gives the subscriber's objects the same owners and privileges as on the publisher. The subscriber's session must be
-/// a superuser's.
+/// a superuser's, and must be dropped after an error.
+///
+/// The statements name the publisher's objects. While the schema was created, the application's code may have replaced
+/// such an object by an extension's object of the same name. Nothing is committed if a statement has reached one.
 pub(crate) async fn copy_privileges(
     publisher: &Session,
     subscriber: &Session,
 ) -> Result<(), PostgresError> {
     let owners = owner_statements(publisher).await?.concat();
+    let expected = statements(&list(publisher).await?, ESTABLISH);
+
+    let operation = "copy the privileges";
+    subscriber.rows(operation, "BEGIN").await?;
+    let before: Vec<String> = subscriber.column(operation, EXTENSION_ACCESS).await?;
     subscriber
         .rows_within(SETUP_TIMEOUT, "assign the objects to their roles", &owners)
         .await?;
 
-    let expected = statements(&list(publisher).await?, ESTABLISH);
     let rows = list(subscriber).await?;
     let actual = statements(&rows, ESTABLISH);
 
@@ -56,7 +73,14 @@ pub(crate) async fn copy_privileges(
     }
 
     subscriber
-        .rows_within(SETUP_TIMEOUT, "copy the privileges", &changes)
-        .await
-        .map(drop)
+        .rows_within(SETUP_TIMEOUT, operation, &changes)
+        .await?;
+
+    let after: Vec<String> = subscriber.column(operation, EXTENSION_ACCESS).await?;
+    if before != after {
+        return Err(PostgresError::State(
+            "an object of the application has the same name as an object of an extension in the copy; rename the object".to_owned(),
+        ));
+    }
+    subscriber.rows(operation, "COMMIT").await.map(drop)
 }

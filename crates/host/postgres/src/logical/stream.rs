@@ -35,7 +35,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 /// may remain on the subscriber.
 pub(crate) const TRUNCATED_PARTITIONS: &str = include_str!("truncated.sql");
 
-/// SQL condition: an extension's script has created the relation `c`, such as `spatial_ref_sys`. The owner matters,
+/// SQL condition: an extension's script has created the relation `c`, such as `utl_file.utl_file_dir`. The owner matters,
 /// because an application can add its own table to an extension.
 pub(crate) const IS_EXTENSION_RELATION: &str = "EXISTS (
     SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_roles ON pg_roles.oid = c.relowner AND rolsuper

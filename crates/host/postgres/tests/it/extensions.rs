@@ -7,7 +7,7 @@ use dujiang_postgres::{LogicalReplication, with_allowed_extensions};
 
 use crate::drift::{run, sqlstate};
 use crate::fixtures::{Renewal, TTL_LONG_MS, node_with, promote};
-use crate::logical::{assert_holds, replicate};
+use crate::logical::{assert_holds, publish, replicate};
 use crate::support::{Node, set, settings, temp_dir};
 
 const CREATE: &str = "CREATE EXTENSION IF NOT EXISTS earthdistance CASCADE";
@@ -114,7 +114,21 @@ async fn application_creates_an_allowed_extension_without_gaining_privileges() {
         assert_eq!(found.unwrap().is_mismatched(), is_mismatched);
     }
 
-    run(&app, &["DROP EXTENSION earthdistance"]).await;
+    // The preflight has a superuser's session, so it must not read a table that the application is replacing.
+    run(
+        &admin,
+        &["CREATE TABLE public.datums (); ALTER EXTENSION earthdistance ADD TABLE public.datums"],
+    )
+    .await;
+    run(
+        &app,
+        &["BEGIN; DROP EXTENSION earthdistance; CREATE VIEW datums AS SELECT trojan()"],
+    )
+    .await;
+    LogicalReplication::new(&node.replica)
+        .check()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -156,6 +170,35 @@ async fn logical_copy_has_extensions_unvalidated_checks_and_empty_unlogged_table
     assert_holds(
         &admin,
         "NOT convalidated FROM pg_constraint WHERE conname = 'positive'",
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn copy_grants_nothing_on_an_extension_that_has_replaced_a_decoy() {
+    let dir = temp_dir();
+    let (source, _source_lease) = Box::pin(primary_with_extension(dir.path(), "a")).await;
+    let (target, _target_lease) = Box::pin(primary_with_extension(dir.path(), "b")).await;
+    let admin = target.connect_as("dujiang").await.unwrap();
+
+    // The copy runs `swap` when it creates the index.
+    let decoy = "CREATE FUNCTION earth() RETURNS float8 RETURN 0;
+        CREATE FUNCTION swap() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+            IF session_user <> current_database() AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'cube') THEN
+                DROP FUNCTION public.earth; PERFORM dujiang.create_extension('earthdistance', 'public');
+            END IF; RETURN 0; END $$;
+        CREATE FUNCTION folded() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.swap(); END';
+        CREATE TABLE bait (id int PRIMARY KEY); CREATE INDEX ON bait ((id + folded()))";
+    run(&source.connect().await.unwrap(), &[decoy]).await;
+
+    let publisher = Box::pin(publish(&source.replica, &admin)).await;
+    let copied = Box::pin(LogicalReplication::new(&target.replica).copy_from(&publisher)).await;
+    let error = copied.unwrap_err().chain();
+    assert!(error.contains("an object of an extension"), "{error}");
+    assert_holds(
+        &admin,
+        "proacl IS NULL FROM pg_proc WHERE proname = 'earth'",
     )
     .await;
 }

@@ -732,6 +732,11 @@ async fn imports_convert_encodings_and_create_allowed_extensions() {
     run(&source, &[BRANCHES]).await;
     for (change, undo, expected) in [
         (
+            "CREATE OR REPLACE FUNCTION ll_to_earth(float8, float8) RETURNS earth IMMUTABLE LANGUAGE sql AS 'SELECT cube(earth())::earth'",
+            "ALTER FUNCTION ll_to_earth SET search_path = public",
+            "ll_to_earth depends on the search path",
+        ),
+        (
             "CREATE EXTENSION bloom",
             "DROP EXTENSION bloom",
             "bloom is not allowed in this zone",

@@ -151,8 +151,8 @@ pub(crate) async fn assert_holds(client: &Client, condition: &str) {
     assert!(row.get::<_, bool>(0), "{condition}");
 }
 
-/// Copies one primary into another, on which `admin` is a superuser's session.
-pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client) -> Publisher {
+/// Publishes a primary, and closes the primary on which `admin` is a superuser's session, so that it can subscribe.
+pub(crate) async fn publish(source: &Replica, admin: &Client) -> Publisher {
     LogicalReplication::new(source).publish().await.unwrap();
     run(
         admin,
@@ -161,13 +161,18 @@ pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client
     .await;
 
     let from = source.settings();
-    let publisher = Publisher {
+    Publisher {
         unit: from.unit.clone(),
         dc: from.dc.clone(),
         address: from.address,
         replication_password: Secret(from.secret.password(&from.unit, ROLE_REPLICATION)),
         maintenance_password: Secret(from.secret.password(&from.unit, MAINTENANCE_DATABASE_ROLE)),
-    };
+    }
+}
+
+/// Copies one primary into another, on which `admin` is a superuser's session.
+pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client) -> Publisher {
+    let publisher = Box::pin(publish(source, admin)).await;
     Box::pin(LogicalReplication::new(target).copy_from(&publisher))
         .await
         .unwrap();

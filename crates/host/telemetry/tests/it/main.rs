@@ -7,4 +7,5 @@ mod external;
 mod fixture;
 mod full_disk;
 mod receivers;
+mod retention;
 mod rules;
