@@ -62,7 +62,7 @@ class Standbys(unittest.TestCase):
         cluster.move("reports", FAR)
         self.assertIn("error", self.execute(busy, f"COMMIT; {WRITE}"))
         self.assertIn("error", self.execute(idle, WRITE))
-        self.assertIn("during recovery", self.execute(self.session_in(HOME, NEAR), WRITE)["error"])
+        wait_for("a standby to refuse the write", lambda: self.execute(unique("reader"), WRITE)["error"], lambda error: "during recovery" in error)
         self.assertEqual(self.value("primary", "SELECT count(*) FROM facts"), 0)
 
     def test_reads_resume_after_a_failover_during_a_report(self):

@@ -175,13 +175,16 @@ impl Catalog {
         }
 
         if let Work::Database {
-            command: Command::RestoreMasked { masking, .. },
+            command: Command::RestoreMasked {
+                source, masking, ..
+            },
             ..
         } = &mut work
+            && let Some(origin) = self.cache.applications.get(&source.application)
         {
-            masking.key = self
-                .keys
-                .masking_key(&masking.environment, masking.secret_version);
+            masking.key =
+                self.keys
+                    .masking_key(origin.scope(), &masking.environment, masking.secret_version);
         }
 
         if let Work::Database { command, .. } = &mut work {

@@ -67,12 +67,18 @@ impl KeySnapshot {
             .passwords(&subject, &format!("backup of {volume_uid}"))
     }
 
-    /// The key that scrambles the data copied into `environment`; `None` if that version of the platform secret is gone.
-    pub(crate) fn masking_key(&self, environment: &Scope, secret_version: u32) -> Option<Secret> {
+    /// The key that scrambles the data copied from one environment into another; `None` if that version of the platform secret
+    /// is gone. With one key for all sources, whoever writes a policy for any source could decode all copies.
+    pub(crate) fn masking_key(
+        &self,
+        from: &Scope,
+        to: &Scope,
+        secret_version: u32,
+    ) -> Option<Secret> {
         let subject = UnitId::new("masking").expect("the name is valid");
         let keys = self
             .keyring()
-            .passwords(&subject, &format!("copies in {environment}"));
+            .passwords(&subject, &format!("copies in {to} of {from}"));
         keys.get(secret_version).map(|key| key.value.clone())
     }
 

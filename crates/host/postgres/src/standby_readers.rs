@@ -18,7 +18,7 @@ const CANDIDATE_LAG_MS_MAX: u64 = 1_000;
 const LAG_BYTES_MAX: u64 = 16 << 20;
 
 impl Replica {
-    /// Tells the replica whether it is outside its primary's region, where no automatic failover promotes it.
+    /// Tells the replica whether it is outside its primary's region, and so is rarely the target of a move.
     pub fn set_remote(&self, is_remote: bool) {
         lock(&self.monitor).is_remote = is_remote;
     }

@@ -19,7 +19,7 @@ pub use policy::{MaskingPolicySpec, MaskingRule, UnknownRule};
 pub struct Masking {
     /// The rules of the application whose backups are restored.
     pub policy: MaskingPolicySpec,
-    /// The environment that receives the copy. All copies into one environment use the same key.
+    /// The environment that receives the copy. The key depends on this environment and on the source's environment.
     pub environment: Scope,
     /// The version of the platform secret from which the key is derived. All units of a restore use the same version.
     pub secret_version: u32,

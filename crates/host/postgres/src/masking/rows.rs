@@ -73,6 +73,9 @@ impl RowMasker {
                     output.push_str(" BC");
                 }
             }
+            MaskingRule::Scramble if family == ColumnType::Number => {
+                output.push_str(&self.scrambler.number(value));
+            }
             MaskingRule::Scramble if family == ColumnType::Binary => {
                 escape(&self.scrambler.binary(&unescape(value)), output);
             }

@@ -77,7 +77,7 @@ impl Scrambler {
         Self(Hmac::new_from_slice(key).expect("HMAC takes keys of any length"))
     }
 
-    /// Scrambles a string, a number or a UUID.
+    /// Scrambles a string, an integer or a UUID.
     pub(super) fn text(&self, value: &str) -> String {
         if is_uuid(value) {
             return self.permute(value, |index, character| {
@@ -96,6 +96,22 @@ impl Scrambler {
                 return result;
             }
         }
+    }
+
+    /// Scrambles a number by its value, so that 4711 and 4711.00 stay equal.
+    pub(super) fn number(&self, value: &str) -> String {
+        let shortest = if value.contains('.') {
+            value.trim_end_matches('0').trim_end_matches('.')
+        } else {
+            value
+        };
+
+        // A fraction that ends with a zero would equal the result for a shorter number.
+        let mut result = self.text(shortest);
+        while result.contains('.') && result.ends_with('0') {
+            result = self.text(&result);
+        }
+        result
     }
 
     /// Scrambles a `bytea` in the format `\x0123abcd`.
@@ -185,7 +201,8 @@ fn magnitude(value: &str) -> Option<(bool, usize)> {
         return Some((true, 0));
     }
 
-    let number = digits.parse().unwrap_or(u64::MAX);
+    // Each type has one more negative value than positive values.
+    let number = digits.parse().unwrap_or(u64::MAX) - u64::from(value.starts_with('-'));
     Some((
         false,
         INTEGER_LIMITS.partition_point(|limit| *limit < number),
@@ -215,6 +232,25 @@ mod tests {
                 assert_eq!(result <= limit, number <= limit);
             }
         }
+    }
+
+    #[test]
+    fn numbers_stay_equal_or_different_whatever_their_scale() {
+        let scrambler = Scrambler::new(b"key");
+        assert_eq!(scrambler.number("4710.00"), scrambler.text("4710"));
+        assert_eq!(scrambler.number("12.50"), scrambler.number("12.5"));
+        assert_eq!(scrambler.number("0.00"), "0");
+
+        let results: BTreeSet<String> = (1..100)
+            .map(|cents| format!("{:0<4}", scrambler.number(&format!("0.{cents:02}"))))
+            .collect();
+        assert_eq!(results.len(), 99);
+
+        scrambler.number("-32768").parse::<i16>().unwrap();
+        scrambler
+            .number(&i64::MIN.to_string())
+            .parse::<i64>()
+            .unwrap();
     }
 
     #[test]

@@ -75,7 +75,6 @@ impl MaskedTransfer<'_> {
             .await?;
 
         Box::pin(self.copy_tables(plans, key)).await?;
-        copy_sequences(&original, &masked).await?;
 
         let indexes = self.dump("post-data", version).await?;
         self.run_as_application(&indexes).await?;
@@ -163,7 +162,7 @@ impl MaskedTransfer<'_> {
             }
         }
 
-        Ok(())
+        copy_sequences(&reader, &writer).await
     }
 }
 
@@ -220,9 +219,17 @@ async fn copy_rows(
 
 /// Describes an error of the masked database. The server's details are omitted, because they quote whole rows.
 fn load_error(error: &tokio_postgres::Error) -> PostgresError {
-    let cause = error
-        .as_db_error()
-        .map_or_else(|| error.to_string(), |error| error.message().to_owned());
+    let cause = match error.as_db_error() {
+        None => error.to_string(),
+        Some(error) => {
+            // The context of a COPY names the table, the line and the column, and quotes the data after a colon.
+            let context = error.where_().and_then(|text| text.strip_prefix("COPY "));
+            match context.and_then(|text| text.split(':').next()) {
+                Some(place) => [place, error.message()].join(": "),
+                None => error.message().to_owned(),
+            }
+        }
+    };
     let cause: String = cause
         .replace(char::is_control, " ")
         .chars()

@@ -27,11 +27,13 @@ use super::wire::{Fatal, Message, fill};
 use crate::context::{Context, Routes};
 
 /// The time for logging in to one standby and measuring its lag, after which the next standby is tried.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client waits for a usable standby while the unit has a primary.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 const SEARCH_PAUSE: Duration = Duration::from_millis(250);
-/// How long a client waits in all. It is longer than a failover.
+/// How long the preferred standby gets to follow a new primary. Otherwise every move would send all sessions to the nearest standby.
+const FOLLOW_TIME: Duration = Duration::from_secs(2);
+/// How long a client waits during a change of the primary. It is longer than a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The startup parameter with which PostgreSQL ends the query of a client that has left.
@@ -133,28 +135,31 @@ impl StandbySession {
         options: &[u8],
     ) -> Result<Self, Fatal> {
         let mut routes = context.routes.subscribe();
-        let deadline = Instant::now() + HOLD_TIMEOUT;
-        let mut search_until = None;
+        let started = Instant::now();
+        let mut limit = SEARCH_TIMEOUT;
+        let mut prefers_first_until = started;
         let mut causes = Vec::new();
 
-        while Instant::now() < search_until.unwrap_or(deadline).min(deadline) {
-            let standbys = Standby::list(&routes.borrow_and_update(), unit);
+        while started.elapsed() < limit {
             causes.clear();
-            match &standbys {
-                Some(standbys) if standbys.is_empty() => {
-                    return Err(Fatal::new(
-                        sqlstate::FEATURE_NOT_SUPPORTED,
-                        "the application has no standby to read; declare `database.standby` in dujiang.yaml, and use at least two data centers",
-                    ));
-                }
-                Some(_) => search_until = search_until.or(Some(Instant::now() + SEARCH_TIMEOUT)),
-                None => {
-                    search_until = None;
-                    causes.push("the database has no primary".to_owned());
-                }
+            let Some(mut standbys) = Standby::list(&routes.borrow_and_update(), unit) else {
+                causes.push("the database has no primary".to_owned());
+                limit = HOLD_TIMEOUT;
+                let _ = timeout(SEARCH_PAUSE, routes.changed()).await;
+                prefers_first_until = Instant::now() + FOLLOW_TIME;
+                continue;
+            };
+            if standbys.is_empty() {
+                return Err(Fatal::new(
+                    sqlstate::FEATURE_NOT_SUPPORTED,
+                    "the application has no standby to read; declare `database.standby` in dujiang.yaml, and use at least two data centers",
+                ));
+            }
+            if Instant::now() < prefers_first_until {
+                standbys.truncate(1);
             }
 
-            for standby in standbys.unwrap_or_default() {
+            for standby in standbys {
                 match standby.open(context, options).await {
                     Ok((server, fresh_until)) => {
                         return Ok(Self {
