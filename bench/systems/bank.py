@@ -42,7 +42,7 @@ HAS_WAL_SPREAD = """SELECT (count(*) = 3)::integer FROM (
     SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = '_archive' UNION ALL SELECT replay_lsn FROM pg_stat_replication
     ) AS followers (lsn) WHERE lsn - '0/0' >= :position"""
 # The bank's general ledger job sums only whole chunks of 10,000 entry numbers.
-UNAGGREGATED_CHUNKS = "SELECT greatest((SELECT max(entry) FROM entries) - aggregated_through, 0) / 10000 FROM business_day"
+UNAGGREGATED_CHUNKS = "SELECT greatest(newest_entry() - aggregated_through, 0) / 10000 FROM business_day"
 
 
 class Bank(Dujiang):

@@ -19,12 +19,10 @@ ALTER TABLE accounts SET (fillfactor = 50);
 
 CREATE TEMPORARY TABLE templates AS
 SELECT row_number() OVER () - 1 AS number, member, branch, product, product_version, blocks,
-    deposit.amount_minor, deposit.text, cash.account AS cash_account, cash.gl AS cash_gl, cash.default_gl AS cash_default_gl, credit.default_gl
+    deposit.amount_minor, deposit.text, deposit.account_gl, deposit.contra_gl
 FROM postings AS deposit
 JOIN accounts USING (account)
-JOIN entries AS cash ON cash.entry = deposit.first_entry
-JOIN entries AS credit ON credit.entry = deposit.last_entry
-WHERE deposit.kind = 'deposit' AND product = 'personal-current'
+WHERE deposit.account_gl IS NOT NULL AND deposit.kind = 'deposit' AND product = 'personal-current'
 LIMIT 500;
 ANALYZE templates;
 
@@ -49,19 +47,12 @@ BEGIN
             nextval('entry_number') AS first_entry, nextval('entry_number') AS last_entry
         FROM unnest(numbers) WITH ORDINALITY AS added (account, place)
         JOIN templates ON number = (place - 1) / {ACCOUNTS_PER_CUSTOMER} % template_count
-    ), posted AS (
-        INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text, idempotency_key,
-            booking_day, value_day, first_entry, last_entry)
-        SELECT posting, 'deposit', 'completed', account, amount_minor, 'CNY', text, 'seed-' || account || '-0',
-            today, today, first_entry, last_entry
-        FROM deposits
     )
-    INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
-    SELECT leg.entry, posting, today, leg.account, leg.amount_minor, 'CNY', leg.balance_after, today, leg.gl, leg.default_gl
-    FROM deposits, LATERAL (VALUES
-        (first_entry, cash_account, -amount_minor, NULL, cash_gl, cash_default_gl),
-        (last_entry, account, amount_minor, amount_minor, NULL, default_gl)
-    ) AS leg (entry, account, amount_minor, balance_after, gl, default_gl);
+    INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text, idempotency_key,
+        booking_day, value_day, first_entry, last_entry, account_balance, account_gl, contra_gl)
+    SELECT posting, 'deposit', 'completed', account, amount_minor, 'CNY', text, 'seed-' || account || '-0',
+        today, today, first_entry, last_entry, amount_minor, account_gl, contra_gl
+    FROM deposits;
 
     RETURN opened;
 END

@@ -105,7 +105,7 @@ WHERE CASE
     -- Cash is refunded from suspense, or by the reversal of a deposit.
     WHEN kind IN ('suspense_ended', 'reversal')
         THEN EXISTS (
-            SELECT FROM entries
+            SELECT FROM entry_rows
             WHERE entry BETWEEN first_entry AND last_entry
                 AND posting = paid.posting
                 AND account = 'cash'
@@ -120,7 +120,7 @@ SELECT
 FROM postings AS paid,
     LATERAL (
         SELECT min(split_part(gl, '/', 1)) AS member, sum(amount_minor)::bigint AS minor
-        FROM entries
+        FROM entry_rows
         WHERE entry BETWEEN first_entry AND last_entry AND posting = paid.posting AND gl LIKE '%/1001__'
     ) AS cash
 WHERE account = 'bank' AND kind IN ('voucher', 'reversal') AND cash.minor > 0;

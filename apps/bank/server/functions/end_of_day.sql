@@ -25,7 +25,7 @@ BEGIN
     WHERE account = NEW.account
         AND written_off_on IS NULL
         AND EXISTS (
-            SELECT FROM public.entries
+            SELECT FROM public.account_entries AS entries
             WHERE entries.account = NEW.account
                 AND booking_day = loan_state.until
                 AND (SELECT kind FROM public.postings WHERE postings.posting = entries.posting) = 'write_off'

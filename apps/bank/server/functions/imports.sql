@@ -9,24 +9,30 @@ SELECT import_id FROM imports WHERE state NOT IN ('live', 'draining') AND NOT is
 CREATE OR REPLACE VIEW preloaded_imports AS
 SELECT import_id FROM imports WHERE state IN ('loading', 'held', 'discarded');
 
--- Trigger function that rejects entries on the accounts of fenced imports. A change of an import's state waits for the
+-- Rejects new entries if one of their accounts belongs to a fenced import. A change of an import's state waits for the
 -- transactions that have called booking_day(), and later transactions see the new state here. The server checks
 -- earlier, when it locks the accounts; the serialization failure makes the server retry and check again.
-CREATE OR REPLACE FUNCTION reject_fenced_entries()
-RETURNS trigger
+CREATE OR REPLACE FUNCTION reject_fenced_accounts(names text[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF EXISTS (SELECT FROM fenced_imports) AND current_setting('bank.is_importing', true) IS DISTINCT FROM 'on' THEN
         IF EXISTS (
-            SELECT FROM added
-            WHERE (
-                SELECT import_id FROM accounts WHERE accounts.account = added.account
-            ) IN (SELECT import_id FROM fenced_imports)
+            SELECT FROM unnest(names) AS name
+            WHERE (SELECT import_id FROM accounts WHERE account = name) IN (SELECT import_id FROM fenced_imports)
         ) THEN
             RAISE EXCEPTION 'the account is being migrated' USING ERRCODE = 'serialization_failure';
         END IF;
     END IF;
+END
+$$;
 
+-- Trigger function that rejects rows of `entry_rows` on the accounts of fenced imports.
+CREATE OR REPLACE FUNCTION reject_fenced_entries()
+RETURNS trigger
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM reject_fenced_accounts(ARRAY(SELECT account FROM added));
     RETURN NULL;
 END
 $$;

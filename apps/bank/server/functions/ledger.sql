@@ -1,7 +1,7 @@
 -- The ledger: business days, postings, entries and the balances that follow from them.
 --
--- The server enforces the business rules. The trigger functions here are a second line of defence, and every posting
--- runs booking_day() and apply_entries(). Measure the throughput of transfers after changing either.
+-- The server enforces the business rules. The trigger functions here are a second line of defence, and every payment
+-- runs booking_day() and apply_inline_entries(). Measure the throughput of transfers after changing either.
 
 -- Trigger function that rejects the statement. The trigger's argument becomes the error's hint. Only the hooks of an
 -- unfinished split may delete rows.
@@ -20,7 +20,7 @@ BEGIN
 END
 $$;
 
--- Trigger function that lets a balance be changed only by another trigger: apply_entries() or apply_hold().
+-- Trigger function that lets a balance be changed only by another trigger, for entries or for a hold.
 CREATE OR REPLACE FUNCTION reject_direct_update()
 RETURNS trigger
 LANGUAGE plpgsql AS $$
@@ -82,47 +82,134 @@ LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN stored <> 'sent' THEN stored WHEN outbox.is_pending(posting) THEN 'in_transit' ELSE 'completed' END
 $$;
 
--- The entries in a range of numbers. OFFSET 0 keeps the caller's conditions from selecting another index.
-CREATE OR REPLACE FUNCTION entries_between(first bigint, last bigint)
-RETURNS SETOF entries
-LANGUAGE sql STABLE AS $$
-    SELECT * FROM public.entries WHERE entry BETWEEN first AND last ORDER BY entry OFFSET 0
-$$;
-
--- The highest-numbered entries of an account, up to a booking day and below an entry number.
---
--- The index is ordered by day first. That order differs from the order of numbers only between adjacent days, because
--- end of day books on one day while the next is open. So a page in index order can lack entries only of its first day
--- and of the day before.
-CREATE OR REPLACE FUNCTION latest_entries(of_account text, through_day date, below_entry bigint, page_size bigint)
-RETURNS SETOF entries
-LANGUAGE sql STABLE AS $$
-    WITH candidates AS NOT MATERIALIZED (
-        SELECT * FROM public.entries WHERE account = of_account AND entry < below_entry
+-- Moves the balances of customers' accounts along new entries, for the two triggers below. The arrays have one element
+-- for each entry. Each running balance must continue the account's previous entry, and the first entry must continue
+-- the stored balance. Otherwise the server has computed from an outdated balance.
+CREATE OR REPLACE FUNCTION advance_balances(
+    numbers bigint[], names text[], amounts bigint[], currencies text[], balances bigint[]
+)
+RETURNS void
+LANGUAGE plpgsql
+-- The plan is cached per session, possibly while the table is small, so force index lookups.
+SET enable_seqscan = off
+SET enable_hashjoin = off
+SET enable_mergejoin = off
+SET enable_material = off
+SET random_page_cost = 1
+SET jit = off
+SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    broken bigint;
+    target bigint;
+    changed bigint;
+BEGIN
+    WITH chain AS MATERIALIZED (
+        SELECT
+            account,
+            currency,
+            balance_after,
+            first_value(balance_after - amount_minor) OVER along AS before,
+            lag(balance_after) OVER along <> balance_after - amount_minor
+                OR lag(currency) OVER along <> currency AS breaks,
+            lead(entry) OVER along IS NULL AS is_last
+        FROM (
+            SELECT unnest(numbers), unnest(names) COLLATE "C", unnest(amounts), unnest(currencies), unnest(balances)
+        ) AS added (entry, account, amount_minor, currency, balance_after)
+        WINDOW along AS (PARTITION BY account ORDER BY entry ROWS UNBOUNDED PRECEDING)
     ),
-    page AS (
-        SELECT *
-        FROM candidates
-        WHERE booking_day <= through_day
-        ORDER BY booking_day DESC, entry DESC LIMIT page_size
+    moved AS (
+        UPDATE accounts
+        SET balance_minor = chain.balance_after
+        FROM chain
+        WHERE chain.is_last
+            AND accounts.account = chain.account
+            AND accounts.currency = chain.currency
+            AND accounts.balance_minor = chain.before
+        RETURNING 1
     )
-    SELECT *
-    FROM page
-    UNION
-    SELECT overlap.*
-    FROM (VALUES (0), (1)) AS back (days),
-        LATERAL (
-            SELECT *
-            FROM candidates
-            WHERE booking_day <= (SELECT min(booking_day) FROM page) - days
-            ORDER BY booking_day DESC, entry DESC LIMIT page_size
-        ) AS overlap
-    ORDER BY entry DESC LIMIT page_size
+    SELECT count(*) FILTER (WHERE breaks), count(*) FILTER (WHERE is_last), (SELECT count(*) FROM moved)
+    INTO broken, target, changed
+    FROM chain;
+
+    IF broken <> 0 OR target <> changed THEN
+        RAISE EXCEPTION 'an entry does not match the balance or currency of its account'
+            USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+END
 $$;
 
--- Trigger function that applies a statement's entries to the balances. Each posting must be complete, be booked on a
--- day that is not closed, and sum to zero per currency. Each account's running balances must form an unbroken chain
--- from its stored balance.
+-- Trigger function that applies a statement's inline entries to the balances. These entries cannot be unbalanced,
+-- because the debit and the credit share one amount and one currency.
+CREATE OR REPLACE FUNCTION apply_inline_entries()
+RETURNS trigger
+LANGUAGE plpgsql
+SET enable_seqscan = off
+SET jit = off
+AS $$
+DECLARE
+    are_plain boolean;
+    is_day_closed boolean;
+BEGIN
+    SELECT
+        bool_and(
+            num_nulls(account_balance, account_gl, contra_account(kind, to_account)) = 0
+                AND (payee_balance IS NOT NULL) = (kind = 'transfer')
+                AND (contra_gl IS NULL) = (contra_account(kind, to_account) = 'in_transit')
+                AND last_entry = first_entry + 1
+                AND value_day = booking_day
+        ),
+        min(booking_day) <= (SELECT max(day) FROM closed_days)
+    INTO are_plain, is_day_closed
+    FROM added
+    WHERE num_nonnulls(account_balance, payee_balance, account_gl, contra_gl) > 0;
+
+    IF are_plain IS NULL THEN
+        RETURN NULL;
+    ELSIF NOT are_plain THEN
+        RAISE EXCEPTION 'only a plain payment can have inline entries' USING ERRCODE = 'integrity_constraint_violation';
+    ELSIF is_day_closed THEN
+        RAISE EXCEPTION 'entries cannot be booked on a closed day' USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+
+    PERFORM
+        reject_fenced_accounts(array_agg(account)),
+        advance_balances(
+            array_agg(entry), array_agg(account), array_agg(minor), array_agg(currency), array_agg(balance_after)
+        )
+    FROM (
+        -- The numbers only order an account's entries, so `first_entry` serves for a credit too.
+        SELECT
+            first_entry,
+            account,
+            CASE WHEN credits_own_account(kind) THEN amount_minor ELSE -amount_minor END,
+            currency,
+            account_balance
+        FROM added
+        UNION ALL
+        SELECT last_entry, to_account, amount_minor, currency, payee_balance FROM added
+    ) AS leg (entry, account, minor, currency, balance_after)
+    WHERE balance_after IS NOT NULL;
+
+    RETURN NULL;
+END
+$$;
+
+CREATE OR REPLACE TRIGGER postings_apply AFTER INSERT ON postings
+REFERENCING NEW TABLE AS added
+FOR EACH STATEMENT EXECUTE FUNCTION apply_inline_entries();
+
+-- Inline entries consist of these columns.
+CREATE OR REPLACE TRIGGER postings_append_only
+BEFORE UPDATE OF
+    posting, kind, account, to_account, amount_minor, currency, booking_day, value_day, first_entry, last_entry,
+    account_balance, payee_balance, account_gl, contra_gl
+ON postings
+FOR EACH STATEMENT WHEN (current_setting('bank.is_converting', true) IS DISTINCT FROM 'on')
+EXECUTE FUNCTION reject_change('post a correction');
+
+-- Trigger function that applies a statement's rows of `entry_rows` to the balances. Each posting must be complete, have
+-- no inline entries, be booked on a day that is not closed, and sum to zero per currency.
 CREATE OR REPLACE FUNCTION apply_entries()
 RETURNS trigger
 LANGUAGE plpgsql
@@ -138,9 +225,6 @@ DECLARE
     are_balanced boolean;
     are_complete boolean;
     is_day_closed boolean;
-    broken bigint;
-    target bigint;
-    changed bigint;
 BEGIN
     SELECT
         bool_and(is_balanced),
@@ -162,7 +246,7 @@ BEGIN
     LEFT JOIN LATERAL (
         SELECT first_entry, last_entry, booking_day
         FROM postings
-        WHERE postings.posting = whole.posting
+        WHERE postings.posting = whole.posting AND account_balance IS NULL
         OFFSET 0
     ) AS posted ON true;
 
@@ -182,38 +266,11 @@ BEGIN
         RAISE EXCEPTION 'entries cannot be booked on a closed day' USING ERRCODE = 'integrity_constraint_violation';
     END IF;
 
-    -- Each balance_after must continue the account's previous entry, and the first entry must continue the stored
-    -- balance. Otherwise the server has computed from an outdated balance.
-    WITH chain AS MATERIALIZED (
-        SELECT
-            account,
-            currency,
-            balance_after,
-            first_value(balance_after - amount_minor) OVER along AS before,
-            coalesce(lag(balance_after) OVER along <> balance_after - amount_minor, false) AS breaks,
-            lead(entry) OVER along IS NULL AS is_last
-        FROM added
-        WHERE balance_after IS NOT NULL
-        WINDOW along AS (PARTITION BY account ORDER BY entry ROWS UNBOUNDED PRECEDING)
-    ),
-    moved AS (
-        UPDATE accounts
-        SET balance_minor = chain.balance_after
-        FROM chain
-        WHERE chain.is_last
-            AND accounts.account = chain.account
-            AND accounts.currency = chain.currency
-            AND accounts.balance_minor = chain.before
-        RETURNING 1
+    PERFORM advance_balances(
+        array_agg(entry), array_agg(account), array_agg(amount_minor), array_agg(currency), array_agg(balance_after)
     )
-    SELECT count(*) FILTER (WHERE breaks), count(*) FILTER (WHERE is_last), (SELECT count(*) FROM moved)
-    INTO broken, target, changed
-    FROM chain;
-
-    IF broken <> 0 OR target <> changed THEN
-        RAISE EXCEPTION 'an entry does not match the balance or currency of its account'
-            USING ERRCODE = 'integrity_constraint_violation';
-    END IF;
+    FROM added
+    WHERE balance_after IS NOT NULL;
 
     RETURN NULL;
 END
@@ -273,6 +330,12 @@ BEGIN
     draft.last_entry := numbers[cardinality(numbers)];
     draft.created_at := clock_timestamp();
 
+    -- A draft can be the copy of a posting with inline entries.
+    draft.account_balance := NULL;
+    draft.payee_balance := NULL;
+    draft.account_gl := NULL;
+    draft.contra_gl := NULL;
+
     INSERT INTO postings SELECT draft.*;
     RETURN draft;
 END
@@ -287,7 +350,7 @@ BEGIN
     PERFORM booking_day();
     draft := insert_posting(draft, ARRAY(SELECT nextval('entry_number') FROM generate_series(1, 2)));
 
-    INSERT INTO entries (
+    INSERT INTO entry_rows (
         entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
     )
     SELECT

@@ -438,7 +438,7 @@ DECLARE
     operation CONSTANT text := request ->> 'operation';
     slots CONSTANT int4multirange := request ->> 'slots';
     is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
-    last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
+    last_kept CONSTANT bigint := coalesce(newest_entry(), 0);
 BEGIN
     IF request ->> 'stage' = 'check' THEN
         PERFORM suspend_for_shortfalls(operation) WHERE request ->> 'purpose' = 'in-place';
@@ -515,9 +515,8 @@ BEGIN
             SELECT coalesce(jsonb_object_agg(kind, count), '{}')
             FROM (
                 SELECT kind, count(*)
-                FROM entries
-                JOIN postings USING (posting)
-                WHERE entry > last_kept AND entry = first_entry
+                FROM postings
+                WHERE first_entry > last_kept
                 GROUP BY kind
             ) AS counted
         )

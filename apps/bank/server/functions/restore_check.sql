@@ -153,7 +153,7 @@ BEGIN
     SELECT 'sum', 'unreconciled ' || currency, jsonb_build_object('total', sum(amount_minor), 'is_recent', true)
     FROM (
         SELECT currency, amount_minor
-        FROM entries
+        FROM entry_rows
         WHERE account = 'unreconciled' AND entry > (SELECT inherited_through())
         UNION ALL
         SELECT currency, -amount_minor
@@ -276,6 +276,6 @@ BEGIN
     RETURN QUERY
     SELECT 'entry numbers would be issued again'
     FROM entry_number
-    WHERE (SELECT max(entry) FROM entries) >= last_value + is_called::integer;
+    WHERE newest_entry() >= last_value + is_called::integer;
 END
 $$;

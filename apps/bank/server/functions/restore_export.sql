@@ -190,7 +190,7 @@ LANGUAGE sql STABLE AS $$
     SELECT
         'posting',
         posting::text,
-        to_jsonb(recent) || CASE
+        without_entries(to_jsonb(recent)) || CASE
             WHEN state = 'sent'
                 THEN jsonb_build_object(
                     'state', CASE WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END
@@ -227,7 +227,7 @@ LANGUAGE sql STABLE AS $$
     SELECT
         'posting',
         arrival::text,
-        to_jsonb(recent) || jsonb_build_object(
+        without_entries(to_jsonb(recent)) || jsonb_build_object(
             'posting', arrival,
             'kind', 'transfer_in',
             'account', 'bank',

@@ -195,7 +195,7 @@ BEGIN
         INSERT INTO discrepancies (discrepancy, restore, kind, account, amount_minor, currency, gl, posting)
         VALUES (
             draft.posting, operation, own, draft.account, sign * draft.amount_minor, draft.currency,
-            default_gl(own), to_jsonb(draft)
+            default_gl(own), without_entries(to_jsonb(draft))
         );
     END IF;
 
@@ -412,9 +412,9 @@ BEGIN
         numbers := ARRAY(SELECT nextval('entry_number') FROM jsonb_array_elements(voucher.legs));
         draft := insert_posting(as_replayed(operation, draft), numbers);
 
-        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, value_day, gl)
+        INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, value_day, gl)
         SELECT numbers[ordinality], posting, draft.booking_day, account, amount_minor, currency, draft.value_day, gl
-        FROM jsonb_populate_recordset(NULL::entries, voucher.legs) WITH ORDINALITY;
+        FROM jsonb_populate_recordset(NULL::entry_rows, voucher.legs) WITH ORDINALITY;
 
         UPDATE postings SET state = 'reversed' WHERE posting = draft.reverses;
     END LOOP;

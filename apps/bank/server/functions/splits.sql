@@ -128,7 +128,7 @@ BEGIN
         RETURNING posting, first_entry, last_entry
     ),
     legs AS (
-        DELETE FROM entries
+        DELETE FROM entry_rows AS entries
         USING deleted
         WHERE entry BETWEEN first_entry AND last_entry AND entries.posting = deleted.posting
     )

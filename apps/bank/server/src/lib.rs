@@ -43,6 +43,7 @@ pub use jobs::gl_aggregation::aggregate_entries;
 pub use journal::verify::{
     CheckpointError, JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name,
 };
+pub use ledger::conversion::{ConvertPostings, ConvertedBatch};
 pub use ledger::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 pub use ledger::posting::{PostingKind, PostingState};
 pub use schema::migrations;

@@ -40,6 +40,11 @@ enum Command {
     ///
     /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings.
     Audit(commands::audit::Args),
+    /// Converts the ledgers of version 0.1 to the smaller format, while the bank serves requests.
+    ///
+    /// Audits the local units, converts their payments in small batches, and audits the units again. An interrupted run
+    /// can be repeated. Convert only once the upgrade is final: version 0.1 reads a converted ledger too slowly.
+    Convert(commands::convert::ConvertArgs),
     /// Writes this version's schema migrations into a directory, for `dujiang db migrate --dir`.
     Migrations {
         /// The directory; it is created if necessary.
@@ -138,6 +143,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
         (Some(Command::Seed(args)), _) => commands::seed::run(args).await,
         (Some(Command::Journal(command)), _) => commands::journal::run(command).await,
         (Some(Command::Audit(args)), _) => commands::audit::run(args).await,
+        (Some(Command::Convert(args)), _) => commands::convert::run(args).await,
         (Some(Command::Migrations { dir }), _) => Ok(write_migrations(&dir)?),
         (None, Some(args)) => serve(args).await,
         (None, None) => Err(Cli::command().render_usage().to_string().into()),

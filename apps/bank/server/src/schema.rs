@@ -42,6 +42,14 @@ const FROZEN: &[(i32, &str)] = &[
     (20, include_str!("../migrations/020_rate_floor_day.sql")),
     (22, include_str!("../migrations/022_floored_until.sql")),
     (24, include_str!("../migrations/024_loss_fingerprints.sql")),
+    (26, include_str!("../migrations/026_inline_entries.sql")),
+    (27, include_str!("../migrations/027_postings_by_entry.sql")),
+    (
+        28,
+        include_str!("../migrations/028_postings_by_account.sql"),
+    ),
+    (29, include_str!("../migrations/029_postings_by_payee.sql")),
+    (30, include_str!("../migrations/030_entry_rows.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only
@@ -50,6 +58,7 @@ const FUNCTIONS: &str = concat!(
     // Replacing a view locks it, and requests queue behind that lock. The platform tries again after this timeout.
     "SET LOCAL lock_timeout = '500ms';\n",
     include_str!("../functions/slots.sql"),
+    include_str!("../functions/entries.sql"),
     include_str!("../functions/ledger.sql"),
     include_str!("../functions/accounts.sql"),
     include_str!("../functions/end_of_day.sql"),
@@ -59,7 +68,6 @@ const FUNCTIONS: &str = concat!(
     include_str!("../functions/restore_replay.sql"),
     include_str!("../functions/restore_apply.sql"),
     include_str!("../functions/restore_check.sql"),
-    // Last, because every posting reads the view `fenced_imports`.
     include_str!("../functions/imports.sql"),
 );
 

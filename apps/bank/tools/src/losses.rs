@@ -202,7 +202,8 @@ fn losses(manifest: &LossManifest) -> Vec<Loss> {
 fn postings(manifest: &LossManifest) -> Vec<Loss> {
     let rows = |table: &str| manifest.rows.get(table).into_iter().flatten();
     let mut entries = BTreeMap::<String, Vec<String>>::new();
-    for row in rows("entries") {
+    // Version 0.1 has the table `entries`.
+    for row in rows("entry_rows").chain(rows("entries")) {
         let entry = ["account", "amount_minor", "currency"]
             .map(|column| value(row, column))
             .join(" ");
@@ -214,7 +215,9 @@ fn postings(manifest: &LossManifest) -> Vec<Loss> {
 
     let loss = |row: &Row| {
         let key = row.get("idempotency_key").cloned();
-        let legs = entries.remove(&value(row, "posting")).unwrap_or_default();
+        let legs = entries
+            .remove(&value(row, "posting"))
+            .unwrap_or_else(|| inline_entries(row));
         loss_of(
             row,
             &value(row, "kind"),
@@ -227,6 +230,33 @@ fn postings(manifest: &LossManifest) -> Vec<Loss> {
     let mut losses: Vec<_> = rows("postings").map(loss).collect();
     losses.sort_by_cached_key(|loss| (value(&loss.row, "created_at"), loss.record.id.clone()));
     losses
+}
+
+/// Describes the debit and the credit that a posting's own row holds, as in `cash -500 CNY`. The result is empty for a
+/// posting without inline entries.
+fn inline_entries(row: &Row) -> Vec<String> {
+    if !row.contains_key("account_gl") {
+        return Vec::new();
+    }
+
+    let account = value(row, "account");
+    let payee = value(row, "to_account");
+    let (debited, credited): (&str, &str) = match value(row, "kind").as_str() {
+        "transfer" => (&account, &payee),
+        "transfer_out" => (&account, "in_transit"),
+        "transfer_in" => ("in_transit", &account),
+        "withdrawal" => (&account, "cash"),
+        "deposit" => ("cash", &account),
+        "payment_out" => (&account, "clearing"),
+        "payment_in" => ("nostro", &account),
+        _ => return Vec::new(),
+    };
+
+    let amount = format!("{} {}", value(row, "amount_minor"), value(row, "currency"));
+    vec![
+        format!("{debited} -{amount}"),
+        format!("{credited} {amount}"),
+    ]
 }
 
 /// Returns the value of the column `name` in a lost record, or an empty string if the record has no such value.
@@ -405,6 +435,21 @@ mod tests {
             ["2026-01-01", "transfer", "1", "2", "100", "CNY", ""]
         );
         assert_eq!(record.correction, "1 -100 CNY; 2 100 CNY");
+    }
+
+    #[test]
+    fn lists_the_entries_of_both_formats() {
+        let deposit = json!({"posting": "a", "kind": "deposit", "account": "1", "amount_minor": "5", "currency": "CNY",
+            "account_gl": "0001/0001/201101"});
+        let fee = json!({"posting": "b", "kind": "fee"});
+        let entry =
+            json!({"posting": "b", "account": "1", "amount_minor": "-2", "currency": "CNY"});
+        let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 1, "rows": {"postings": [deposit, fee], "entry_rows": [entry]}});
+
+        let lost = postings(&serde_json::from_value(manifest).unwrap());
+        let corrections: Vec<_> = lost.iter().map(|loss| &loss.record.correction).collect();
+        assert_eq!(corrections, ["cash -5 CNY; 1 5 CNY", "1 -2 CNY"]);
     }
 
     #[test]

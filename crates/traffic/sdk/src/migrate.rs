@@ -15,7 +15,8 @@ pub struct Migration {
     pub component: &'static str,
     /// The migration's sequence number among the migrations of its component, starting at 1.
     pub version: i32,
-    /// The SQL statements that the migration runs. An empty database gets all migrations in one transaction.
+    /// The SQL statements that the migration runs. An empty database gets all migrations in one transaction, in
+    /// which a migration with the line `-- dujiang: no-transaction` builds its index without `CONCURRENTLY`.
     pub sql: &'static str,
 }
 
@@ -105,7 +106,7 @@ pub(crate) async fn migrate(
         sql,
     } in pending(session, app).await?
     {
-        session.batch(sql).await?;
+        session.batch(&for_empty_database(sql)).await?;
         session
             .query(BoundStatement::new(
                 RECORD,
@@ -152,6 +153,16 @@ async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>,
     }
 
     Ok(pending)
+}
+
+/// Adapts a migration to the transaction that creates a schema. A transaction cannot build an index concurrently, and
+/// an empty table does not need that.
+fn for_empty_database(sql: &str) -> String {
+    if sql.lines().any(|line| line == "-- dujiang: no-transaction") {
+        sql.replace("INDEX CONCURRENTLY", "INDEX")
+    } else {
+        sql.to_owned()
+    }
 }
 
 fn checksum(sql: &str) -> Vec<u8> {

@@ -38,7 +38,7 @@ const FIND: &str = "SELECT account, customer, currency, product, product_version
 const ENTRIES: &str = "
     SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text,
         (extract(epoch FROM postings.created_at) * 1000000)::bigint AS created_us
-    FROM (SELECT booking_day + 1 AS last_day FROM entries WHERE entry < $2 ORDER BY entry DESC LIMIT 1) AS bound,
+    FROM (SELECT booking_day + 1 AS last_day FROM postings WHERE first_entry < $2 ORDER BY first_entry DESC LIMIT 1) AS bound,
         latest_entries($1, last_day, $2, $3) AS entries,
         LATERAL (SELECT kind, text, created_at FROM postings WHERE posting = entries.posting OFFSET 0) AS postings
     ORDER BY entry DESC";

@@ -20,7 +20,7 @@ use crate::ledger::opening_balance::{account_currency, opening_balance};
 /// because end-of-day processing may have booked on that day after the last entry of the later day.
 const AT: &str = "
     WITH made AS NOT MATERIALIZED (
-        SELECT entry, booking_day, balance_after FROM entries
+        SELECT entry, booking_day, balance_after FROM account_entries AS entries
         WHERE account = $1 AND (SELECT created_at FROM postings WHERE posting = entries.posting) <= $2::timestamptz
     ), last_day AS (
         SELECT * FROM made WHERE booking_day <= coalesce((
@@ -35,10 +35,10 @@ const AT: &str = "
 /// relies on a value date being at most 31 days after its booking day.
 const SHIFTED: &str = "
     SELECT (coalesce((
-        SELECT sum(amount_minor) FROM entries WHERE account = $1 AND value_day < booking_day
+        SELECT sum(amount_minor) FROM entry_rows WHERE account = $1 AND value_day < booking_day
             AND booking_day > $2::date AND value_day <= $2::date
     ), 0) - coalesce((
-        SELECT sum(amount_minor) FROM entries WHERE account = $1 AND value_day > booking_day
+        SELECT sum(amount_minor) FROM entry_rows WHERE account = $1 AND value_day > booking_day
             AND booking_day BETWEEN $2::date - 31 AND $2::date AND value_day > $2::date
     ), 0))::bigint AS minor";
 

@@ -46,7 +46,7 @@ const ENTRIES: &str = "
         nullif(concat_ws(', ', '1 ' || payment.currency || ' = ' || bought_at || ' CNY',
             '1 ' || (SELECT currency FROM accounts WHERE account = payment.to_account AND sold_at IS NOT NULL)
                 || ' = ' || sold_at || ' CNY'), '') AS rates
-    FROM entries JOIN postings AS booked USING (posting)
+    FROM account_entries AS entries JOIN postings AS booked USING (posting)
         JOIN postings AS payment
             ON payment.posting = CASE WHEN booked.kind IN ('transit_return', 'payment_return') THEN booked.reverses ELSE booked.posting END
         LEFT JOIN payments_out ON payments_out.posting = payment.posting LEFT JOIN payments_in ON payments_in.posting = payment.posting

@@ -27,8 +27,8 @@ const FIND: &str = "
         (SELECT posting FROM postings AS later WHERE later.reverses = postings.posting) AS reversed_by,
         (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
     FROM postings
-    WHERE posting = $1 AND EXISTS (SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry
-        AND entries.booking_day = postings.booking_day AND entries.posting = $1 AND entries.account = $2)";
+    WHERE posting = $1 AND EXISTS (SELECT FROM entries_between(first_entry, last_entry) AS entries
+        WHERE entries.posting = $1 AND entries.account = $2)";
 const ENTRIES: &str = "
     SELECT entries.account, entries.amount_minor, entries.currency
     FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)

@@ -25,11 +25,11 @@ const PAGE_MAX: u16 = 1_000;
 /// Sums the entries of the account `$1` on the booking day `$2` up to the entry number `$3`. The sum is part of the
 /// opening balance of a page that starts within a day.
 const BEFORE_CURSOR: &str = "
-    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM entries
+    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM account_entries
     WHERE account = $1 AND booking_day = $2 AND entry <= $3";
 const ENTRIES: &str = "
     SELECT entry, posting, kind, entries.amount_minor, entries.booking_day, entries.value_day, text, reverses, created_at
-    FROM entries JOIN postings USING (posting)
+    FROM account_entries AS entries JOIN postings USING (posting)
     WHERE entries.account = $1 AND entries.booking_day BETWEEN $2::date AND $3::date
         AND (entries.booking_day > $2::date OR entry > $4)
     ORDER BY entries.booking_day, entry LIMIT $5";

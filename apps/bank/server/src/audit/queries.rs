@@ -26,11 +26,15 @@ macro_rules! entries {
                 ) END, kind) AS kind,
                 entries.amount_minor, entries.currency, entries.booking_day, entries.value_day, gl,
                 CASE kind WHEN 'payment_out' THEN posting::text WHEN 'payment_settled' THEN peer_posting::text
-                    WHEN 'payment_return' THEN reverses::text WHEN 'payment_in' THEN transaction_id END AS payment,
+                    WHEN 'payment_return' THEN reverses::text WHEN 'payment_in' THEN (
+                        SELECT transaction_id FROM payments_in WHERE posting = entries.posting
+                    ) END AS payment,
                 CASE WHEN kind IN ('transit_return', 'payment_return', 'fee') THEN reverses::text END AS gives_back
-            FROM entries JOIN postings USING (posting) LEFT JOIN payments_in USING (posting)
-            WHERE entry > (SELECT inherited_through()) ",
-            $which
+            FROM (",
+            $which,
+            ") AS entries
+            JOIN LATERAL (SELECT * FROM postings WHERE posting = entries.posting OFFSET 0) AS postings USING (posting)
+            ORDER BY entry"
         )
     };
 }
@@ -120,8 +124,10 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 16] = [
     "SELECT gl, currency, debits_minor::bigint AS debits, credits_minor::bigint AS credits
     FROM turnovers WHERE day = (SELECT max(day) FROM turnovers)",
     // The first unclosed day opened after the day before the last closed day was closed.
-    entries!("AND entry > coalesce((SELECT last_entry FROM closed_days ORDER BY day DESC OFFSET 1 LIMIT 1), 0)
-        AND entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
+    entries!("SELECT entries.*
+        FROM greatest((SELECT last_entry FROM closed_days ORDER BY day DESC OFFSET 1 LIMIT 1), inherited_through()) AS previous,
+            entries_between(previous + 1, 9223372036854775807) AS entries
+        WHERE entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
     "SELECT name, greatest(first_day, received_on + 1) AS since, document FROM announced_tables ORDER BY name, first_day",
     "SELECT currency, since, buying, selling FROM exchange_rates ORDER BY currency, since",
     "SELECT posting::text AS posting, created_at, bought_at, sold_at FROM exchanges JOIN postings USING (posting)
@@ -141,7 +147,15 @@ pub(super) const FAMILY: &str = "
 /// Selects a page of the ledger entries of closed days, which never change, for the auditor. The parameters are the
 /// last closed day, the entry number after which the page starts, and the page size.
 pub const AUDIT_ENTRIES_QUERY: &str =
-    entries!("AND entries.booking_day <= $1::date AND entry > $2 ORDER BY entry LIMIT $3");
+    entries!("SELECT entries.*
+    FROM greatest($2::bigint, inherited_through()) AS previous,
+        -- The first entries of these postings alone would fill the page.
+        coalesce((
+            SELECT first_entry FROM postings WHERE first_entry > previous AND booking_day <= $1::date
+            ORDER BY first_entry OFFSET $3 LIMIT 1
+        ), 9223372036854775807) AS through,
+        entries_between(previous + 1, through) AS entries
+    WHERE booking_day <= $1::date ORDER BY entry LIMIT $3");
 
 pub(super) fn currency(row: &Row) -> Result<Currency, Failure> {
     let code: &str = row.try_get("currency")?;

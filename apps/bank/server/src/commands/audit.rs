@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::local_units::LocalUnits;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "Examples:
   dujiang-bank audit --units DATA/dc/DC/units.json --secret DATA/dc/DC/keyring.json --identity DATA/dc/DC/identity/application-bank.pem")]
 pub(crate) struct Args {
@@ -28,6 +28,23 @@ pub(crate) struct Args {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
+}
+
+impl Args {
+    /// The connection settings of each data center that the options name.
+    pub(super) fn data_centers(&self) -> Result<Vec<LocalUnits>, Box<dyn Error>> {
+        if self.units.len() != self.secret.len() || self.units.len() != self.identity.len() {
+            return Err("--units, --secret and --identity must be given equally often".into());
+        }
+
+        let files = self.units.iter().zip(&self.secret).zip(&self.identity);
+        let data_centers = files.map(|((units, secret), identity)| LocalUnits {
+            units: units.clone(),
+            secret: secret.clone(),
+            identity: identity.clone(),
+        });
+        Ok(data_centers.collect())
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -92,22 +109,11 @@ impl Audit {
 }
 
 pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
-    if args.units.len() != args.secret.len() || args.units.len() != args.identity.len() {
-        return Err("--units, --secret and --identity must be given equally often".into());
-    }
-
     let mut primaries = Vec::new();
     let mut audits = BTreeMap::new();
     let mut errors = Vec::new();
-    for ((units, secret), identity) in args.units.into_iter().zip(args.secret).zip(args.identity) {
-        match (LocalUnits {
-            units,
-            secret,
-            identity,
-        })
-        .units()
-        .await
-        {
+    for data_center in args.data_centers()? {
+        match data_center.units().await {
             Ok(found) => primaries.extend(found),
             Err(error) => errors.push(error.to_string()),
         }

@@ -68,7 +68,7 @@ const ACCOUNTS: &str =
 const ENTRIES: &str = "
     SELECT postings.posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
         CASE WHEN postings.account = entries.account THEN coalesce(peer_posting::text, idempotency_key) END AS key
-    FROM accounts JOIN entries USING (account) JOIN postings USING (posting)
+    FROM accounts JOIN account_entries AS entries USING (account) JOIN postings USING (posting)
     WHERE accounts.account = ANY($1) AND entries.account = ANY($1) AND kind <> 'migration'
     GROUP BY entries.account, legacy_number, postings.posting, entries.currency ORDER BY entries.account, min(entry)";
 const PROGRESS: &str = "SELECT unloaded_through, is_unloaded FROM imports WHERE import_id = $1";

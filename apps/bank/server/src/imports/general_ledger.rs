@@ -32,12 +32,12 @@ const UPSERT: &str = "
 /// totaled. The caller must have locked the import, so that all of the import's entries up to that highest number are
 /// visible.
 const RANGE: &str = "
-    SELECT totaled_through, (SELECT last_value FROM entry_number), (SELECT min(entry) FROM entries WHERE entry > totaled_through)
+    SELECT totaled_through, (SELECT last_value FROM entry_number), (SELECT min(entry) FROM entry_rows WHERE entry > totaled_through)
     FROM imports WHERE import_id = $1";
 const ADD_TOTALS: &str = "
     WITH advanced AS (UPDATE imports SET totaled_through = $3 WHERE import_id = $1)
     INSERT INTO import_totals (import_id, gl, currency, balance_minor)
-    SELECT $1, coalesce(gl, default_gl), currency, sum(amount_minor) FROM entries
+    SELECT $1, coalesce(gl, default_gl), currency, sum(amount_minor) FROM entry_rows AS entries
     WHERE entry > $2 AND entry <= $3 AND (SELECT kind = 'migration' AND text = $1 FROM postings WHERE postings.posting = entries.posting)
     GROUP BY 2, 3
     ON CONFLICT (import_id, gl, currency) DO UPDATE SET balance_minor = import_totals.balance_minor + excluded.balance_minor";

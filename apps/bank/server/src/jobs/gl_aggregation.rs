@@ -23,8 +23,7 @@ const THROTTLE_FACTOR: u32 = 9;
 
 /// Extends the end `$1` of a chunk over the unused entry numbers that follow. A restore can leave billions of unused
 /// numbers.
-const EXTEND: &str =
-    "SELECT coalesce(min(entry) - 1, $1::bigint) FROM entries WHERE entry > $1::bigint";
+const EXTEND: &str = "SELECT coalesce(entry_after($1::bigint) - 1, $1::bigint)";
 const ADVANCE_WATERMARK: &str = "UPDATE business_day SET aggregated_through = $2 WHERE aggregated_through = $1 RETURNING aggregated_through";
 const ADD: &str = "
     INSERT INTO gl_aggregates (day, gl, currency, debits_minor, credits_minor)

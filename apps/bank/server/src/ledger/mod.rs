@@ -1,8 +1,9 @@
 //! The double-entry ledger. Every movement of money locks its accounts ([`locking`]), builds postings in memory and
-//! writes them in one statement ([`writer`]).
+//! writes them in one round trip ([`writer`]).
 
 pub(crate) mod account;
 pub(crate) mod conditions;
+pub(crate) mod conversion;
 pub(crate) mod details;
 pub(crate) mod internal_accounts;
 pub(crate) mod locking;

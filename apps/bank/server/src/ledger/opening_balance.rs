@@ -17,7 +17,7 @@ const BEFORE: &str = "
         SELECT entry, balance_after FROM latest_entries($1, $2::date - 1, 9223372036854775807, 1)
     )
     SELECT (balance_after - coalesce((
-        SELECT sum(amount_minor) FROM entries
+        SELECT sum(amount_minor) FROM account_entries
         WHERE account = $1 AND booking_day = $2::date AND entry < (SELECT entry FROM last)
     ), 0))::bigint AS minor FROM last";
 

@@ -25,7 +25,7 @@ const CHUNK_SIZE: i64 = 200_000;
 
 const NUMBERS: &str = "
     SELECT aggregated_through + 1 AS first,
-        (SELECT coalesce(max(entry), 0) FROM entries) AS last
+        coalesce(newest_entry(), 0) AS last
     FROM business_day";
 /// Selects the first entry number of each chunk between `$1` and `$2`, for the chunk size `$3`. Every chunk but the
 /// first starts at an existing entry, because a restore can skip billions of numbers.
@@ -33,7 +33,7 @@ const CHUNK_STARTS: &str = "
     WITH RECURSIVE starts (number) AS (
         SELECT $1::bigint
         UNION ALL
-        SELECT (SELECT min(entry) FROM entries WHERE entry >= number + $3::bigint) FROM starts WHERE number <= $2::bigint
+        SELECT entry_after(number + $3::bigint - 1) FROM starts WHERE number <= $2::bigint
     )
     SELECT ARRAY(SELECT number FROM starts WHERE number <= $2::bigint ORDER BY number)";
 

@@ -1,5 +1,6 @@
-//! New postings and the single statement that writes them with their entries.
+//! New postings and the statements that write them with their entries.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use dujiang_bank_domain::Money;
@@ -11,7 +12,7 @@ use tokio_postgres::types::{Json, ToSql};
 use uuid::Uuid;
 
 use super::details::PaymentDetails;
-use super::internal_accounts::BANK;
+use super::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 use super::posting::{PostingKind, PostingState, SENT};
 use crate::common::chart::{entry_gl_key, internal_gl_key};
 
@@ -22,7 +23,8 @@ use crate::common::chart::{entry_gl_key, internal_gl_key};
 macro_rules! page {
     ($more:literal) => {
         concat!(
-            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint)))",
+            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))),
+                stores_entries_inline()",
             $more
         )
     };
@@ -36,20 +38,32 @@ pub(crate) const ALLOCATE_AND_CHECK_KEYS: &str = page!(
         OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[]))))"
 );
 const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))";
-/// Inserts postings and their entries; a trigger updates the accounts' balances. `unnest` is in the select list because
-/// there it does not first copy each array into a tuplestore.
-const POST: &str = "
-    WITH posted AS (
-        INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
-            peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details)
+
+/// Builds the statement that inserts [`Postings`]. `unnest` is in the select list because there it does not first copy
+/// each array into a tuplestore.
+macro_rules! insert_postings {
+    () => {
+        "INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
+            peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details,
+            account_balance, payee_balance, account_gl, contra_gl)
         SELECT unnest($1::uuid[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]),
             unnest($6::bigint[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::uuid[]),
             unnest($11::uuid[]), unnest($12::date[]), unnest($13::date[]), unnest($14::bigint[]), unnest($15::bigint[]),
-            unnest($26::jsonb[])
-    )
-    INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
-    SELECT unnest($16::bigint[]), unnest($17::uuid[]), unnest($18::date[]), unnest($19::text[]), unnest($20::bigint[]),
-        unnest($21::text[]), unnest($22::bigint[]), unnest($23::date[]), unnest($24::text[]), unnest($25::text[])";
+            unnest($16::jsonb[]), unnest($17::bigint[]), unnest($18::bigint[]), unnest($19::text[]), unnest($20::text[])"
+    };
+}
+
+/// Inserts postings with inline entries; a trigger updates the accounts' balances.
+const POST_INLINE: &str = insert_postings!();
+/// Inserts postings and one row for each entry; a trigger updates the accounts' balances.
+const POST_WITH_ROWS: &str = concat!(
+    "WITH posted AS (",
+    insert_postings!(),
+    ")
+    INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
+    SELECT unnest($21::bigint[]), unnest($22::uuid[]), unnest($23::date[]), unnest($24::text[]), unnest($25::bigint[]),
+        unnest($26::text[]), unnest($27::bigint[]), unnest($28::date[]), unnest($29::text[]), unnest($30::text[])"
+);
 
 /// One debit or one credit of a posting that is about to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,6 +172,8 @@ impl NewPosting {
 pub(crate) struct PostingWriter {
     day: Date,
     numbers: std::vec::IntoIter<i64>,
+    /// False until the ledger of an earlier release is converted.
+    stores_inline: bool,
 }
 
 impl PostingWriter {
@@ -171,6 +187,7 @@ impl PostingWriter {
         Ok(Self {
             day: row.try_get(0)?,
             numbers: numbers.into_iter(),
+            stores_inline: row.try_get(2)?,
         })
     }
 
@@ -207,15 +224,75 @@ impl PostingWriter {
         postings: Vec<NewPosting>,
     ) -> Result<(), Failure> {
         let rows = PostingRows::of(postings, self)?;
-        tx.write_all(rows.post().as_slice()).await
+        let statements: Vec<_> = rows.statements().into_iter().flatten().collect();
+        tx.write_all(&statements).await
     }
 }
 
-/// New postings and their entries, as one array per column, so that a single SQL statement can insert them all.
+/// What the row of a plain payment stores about its two entries. `functions/entries.sql` derives everything else from
+/// the posting.
+#[derive(Debug)]
+struct InlineEntries {
+    account_balance: i64,
+    payee_balance: Option<i64>,
+    account_gl: String,
+    contra_gl: Option<String>,
+}
+
+impl InlineEntries {
+    /// Returns `None` unless the database would derive exactly the legs of `draft`.
+    fn of(draft: &NewPosting) -> Option<Self> {
+        let [debit, credit] = draft.legs.as_slice() else {
+            return None;
+        };
+        let (own, contra, contra_account) = match draft.kind {
+            PostingKind::Transfer => (debit, credit, draft.to_account.as_deref()?),
+            PostingKind::TransferOut => (debit, credit, IN_TRANSIT),
+            PostingKind::TransferIn => (credit, debit, IN_TRANSIT),
+            PostingKind::Withdrawal => (debit, credit, CASH),
+            PostingKind::Deposit => (credit, debit, CASH),
+            PostingKind::PaymentOut => (debit, credit, CLEARING),
+            PostingKind::PaymentIn => (credit, debit, NOSTRO),
+            _ => return None,
+        };
+
+        let is_plain = own.account == draft.account
+            && contra.account == contra_account
+            && credit.amount == draft.amount
+            && debit.amount == Money::new(-draft.amount.minor, draft.amount.currency)
+            && own.gl.is_none()
+            && contra.gl.is_none();
+        if !is_plain {
+            return None;
+        }
+
+        let account_gl = own.default_gl.as_deref()?;
+        let contra_gl = match &contra.default_gl {
+            Some(key) => Some(key.to_string()),
+            None if contra_account == IN_TRANSIT => None,
+            None => Some(internal_gl_key(contra_account, Some(account_gl))?),
+        };
+        Some(Self {
+            account_balance: own.balance_after?,
+            payee_balance: contra.balance_after,
+            account_gl: account_gl.to_owned(),
+            contra_gl,
+        })
+    }
+}
+
+/// New postings and their entries, as one array per column, so that at most two SQL statements insert them all.
+///
+/// The postings with inline entries are inserted first, and each statement must continue the accounts' balances. So
+/// once an account has an entry row in a batch, its later entries in that batch are rows too. For example, of a
+/// transfer, its fee and a second transfer from the same account, only the first transfer is inline.
 #[derive(Debug, Default)]
 pub(crate) struct PostingRows {
-    postings: Postings,
+    inline: Postings,
+    with_rows: Postings,
     entries: Entries,
+    /// The customers' accounts in `entries`.
+    accounts_with_rows: HashSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -236,6 +313,67 @@ struct Postings {
     first_entry: Vec<i64>,
     last_entry: Vec<i64>,
     details: Vec<Option<Json<Box<PaymentDetails>>>>,
+    // These arrays are empty for postings with entry rows. `unnest` pads a short array with nulls.
+    account_balance: Vec<i64>,
+    payee_balance: Vec<Option<i64>>,
+    account_gl: Vec<String>,
+    contra_gl: Vec<Option<String>>,
+}
+
+impl Postings {
+    fn add(&mut self, draft: NewPosting, booking_day: Date, first_entry: i64, last_entry: i64) {
+        self.posting.push(draft.posting);
+        self.kind.push(draft.kind.as_str());
+        self.state.push(match (draft.kind, draft.state) {
+            (PostingKind::TransferOut, PostingState::InTransit) => SENT,
+            (_, state) => state.as_str(),
+        });
+        self.account.push(draft.account);
+        self.to_account.push(draft.to_account);
+        self.amount_minor.push(draft.amount.minor);
+        self.currency.push(draft.amount.currency.code());
+        self.text.push(draft.text);
+        self.key.push(draft.key);
+        self.peer.push(draft.peer);
+        self.reverses.push(draft.reverses);
+        self.booking_day.push(booking_day);
+        self.value_day.push(draft.value_day.unwrap_or(booking_day));
+        self.first_entry.push(first_entry);
+        self.last_entry.push(last_entry);
+        self.details.push(draft.details.map(Json));
+    }
+
+    fn add_entries(&mut self, entries: InlineEntries) {
+        self.account_balance.push(entries.account_balance);
+        self.payee_balance.push(entries.payee_balance);
+        self.account_gl.push(entries.account_gl);
+        self.contra_gl.push(entries.contra_gl);
+    }
+
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 20] {
+        [
+            &self.posting,
+            &self.kind,
+            &self.state,
+            &self.account,
+            &self.to_account,
+            &self.amount_minor,
+            &self.currency,
+            &self.text,
+            &self.key,
+            &self.peer,
+            &self.reverses,
+            &self.booking_day,
+            &self.value_day,
+            &self.first_entry,
+            &self.last_entry,
+            &self.details,
+            &self.account_balance,
+            &self.payee_balance,
+            &self.account_gl,
+            &self.contra_gl,
+        ]
+    }
 }
 
 #[derive(Debug, Default)]
@@ -252,6 +390,46 @@ struct Entries {
     default_gl: Vec<Option<String>>,
 }
 
+impl Entries {
+    /// Moves the legs out of `draft`. `numbers` has one entry number for each leg.
+    fn take_legs(&mut self, draft: &mut NewPosting, booking_day: Date, numbers: Vec<i64>) {
+        let own = draft.legs.iter().find(|leg| leg.account == draft.account);
+        let customer_gl = own.and_then(|leg| leg.default_gl.clone());
+
+        self.entry.extend(numbers);
+        for leg in draft.legs.drain(..) {
+            self.posting.push(draft.posting);
+            self.booking_day.push(booking_day);
+            self.default_gl.push(match (&leg.gl, &leg.default_gl) {
+                (Some(_), _) => None,
+                (None, Some(key)) => Some(key.to_string()),
+                (None, None) => internal_gl_key(&leg.account, customer_gl.as_deref()),
+            });
+            self.account.push(leg.account);
+            self.amount_minor.push(leg.amount.minor);
+            self.currency.push(leg.amount.currency.code());
+            self.balance_after.push(leg.balance_after);
+            self.value_day.push(draft.value_day.unwrap_or(booking_day));
+            self.gl.push(leg.gl);
+        }
+    }
+
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 10] {
+        [
+            &self.entry,
+            &self.posting,
+            &self.booking_day,
+            &self.account,
+            &self.amount_minor,
+            &self.currency,
+            &self.balance_after,
+            &self.value_day,
+            &self.gl,
+            &self.default_gl,
+        ]
+    }
+}
+
 impl PostingRows {
     /// Converts new postings to rows for insertion, and gives their entries the writer's next entry numbers, in order.
     /// Fails if too few numbers were allocated, or if a posting has fewer than two entries.
@@ -266,97 +444,57 @@ impl PostingRows {
         Ok(rows)
     }
 
-    fn add(&mut self, draft: NewPosting, writer: &mut PostingWriter) -> Result<(), Failure> {
-        let booking_day = draft.booking_day.unwrap_or(writer.day);
-        let value_day = draft.value_day.unwrap_or(booking_day);
-        let entries = &mut self.entries;
-        let first = entries.entry.len();
-        let own = draft.legs.iter().find(|leg| leg.account == draft.account);
-        let customer_gl = own.and_then(|leg| leg.default_gl.clone());
-
-        for leg in draft.legs {
-            let number = writer.numbers.next();
-            entries.entry.push(
-                number.ok_or_else(|| Failure::internal("too few entry numbers were allocated"))?,
-            );
-            entries.posting.push(draft.posting);
-            entries.booking_day.push(booking_day);
-            entries.default_gl.push(match (&leg.gl, &leg.default_gl) {
-                (Some(_), _) => None,
-                (None, Some(key)) => Some(key.to_string()),
-                (None, None) => internal_gl_key(&leg.account, customer_gl.as_deref()),
-            });
-            entries.account.push(leg.account);
-            entries.amount_minor.push(leg.amount.minor);
-            entries.currency.push(leg.amount.currency.code());
-            entries.balance_after.push(leg.balance_after);
-            entries.value_day.push(value_day);
-            entries.gl.push(leg.gl);
+    fn add(&mut self, mut draft: NewPosting, writer: &mut PostingWriter) -> Result<(), Failure> {
+        let numbers: Vec<i64> = writer.numbers.by_ref().take(draft.legs.len()).collect();
+        if numbers.len() < draft.legs.len() {
+            return Err(Failure::internal("too few entry numbers were allocated"));
         }
-
-        let [first_entry, .., last_entry] = entries.entry[first..] else {
+        let [first_entry, .., last_entry] = numbers[..] else {
             return Err(Failure::internal("a posting needs at least two entries"));
         };
 
-        let postings = &mut self.postings;
-        postings.posting.push(draft.posting);
-        postings.kind.push(draft.kind.as_str());
-        postings.state.push(match (draft.kind, draft.state) {
-            (PostingKind::TransferOut, PostingState::InTransit) => SENT,
-            (_, state) => state.as_str(),
-        });
-        postings.account.push(draft.account);
-        postings.to_account.push(draft.to_account);
-        postings.amount_minor.push(draft.amount.minor);
-        postings.currency.push(draft.amount.currency.code());
-        postings.text.push(draft.text);
-        postings.key.push(draft.key);
-        postings.peer.push(draft.peer);
-        postings.reverses.push(draft.reverses);
-        postings.booking_day.push(booking_day);
-        postings.value_day.push(value_day);
-        postings.first_entry.push(first_entry);
-        postings.last_entry.push(last_entry);
-        postings.details.push(draft.details.map(Json));
+        let booking_day = draft.booking_day.unwrap_or(writer.day);
+        let follows_rows = draft
+            .legs
+            .iter()
+            .any(|leg| self.accounts_with_rows.contains(&leg.account));
+
+        // A concurrent transaction can have drawn a number in between.
+        if writer.stores_inline
+            && last_entry == first_entry + 1
+            && draft.value_day.is_none_or(|day| day == booking_day)
+            && !follows_rows
+            && let Some(entries) = InlineEntries::of(&draft)
+        {
+            self.inline.add(draft, booking_day, first_entry, last_entry);
+            self.inline.add_entries(entries);
+            return Ok(());
+        }
+
+        let customer_legs = draft.legs.iter().filter(|leg| leg.balance_after.is_some());
+        self.accounts_with_rows
+            .extend(customer_legs.map(|leg| leg.account.clone()));
+        self.entries.take_legs(&mut draft, booking_day, numbers);
+        self.with_rows
+            .add(draft, booking_day, first_entry, last_entry);
 
         Ok(())
     }
 
-    /// Returns the statement that inserts these postings and their entries, which also updates the accounts' balances;
-    /// `None` if there are no postings.
-    pub(crate) fn post(&self) -> Option<BoundStatement<'_>> {
-        let postings = &self.postings;
-        let entries = &self.entries;
-        let params: [&(dyn ToSql + Sync); 26] = [
-            &postings.posting,
-            &postings.kind,
-            &postings.state,
-            &postings.account,
-            &postings.to_account,
-            &postings.amount_minor,
-            &postings.currency,
-            &postings.text,
-            &postings.key,
-            &postings.peer,
-            &postings.reverses,
-            &postings.booking_day,
-            &postings.value_day,
-            &postings.first_entry,
-            &postings.last_entry,
-            &entries.entry,
-            &entries.posting,
-            &entries.booking_day,
-            &entries.account,
-            &entries.amount_minor,
-            &entries.currency,
-            &entries.balance_after,
-            &entries.value_day,
-            &entries.gl,
-            &entries.default_gl,
-            &postings.details,
-        ];
+    /// Returns the statements that insert these postings and their entries, and thus update the accounts' balances.
+    /// Execute them in this order. A statement without postings is `None`.
+    pub(crate) fn statements(&self) -> [Option<BoundStatement<'_>>; 2] {
+        let inline = || BoundStatement::new(POST_INLINE, &self.inline.parameters());
+        let with_rows = || {
+            let mut parameters = self.with_rows.parameters().to_vec();
+            parameters.extend(self.entries.parameters());
+            BoundStatement::new(POST_WITH_ROWS, &parameters)
+        };
 
-        (!postings.posting.is_empty()).then(|| BoundStatement::new(POST, &params))
+        [
+            (!self.inline.posting.is_empty()).then(inline),
+            (!self.with_rows.posting.is_empty()).then(with_rows),
+        ]
     }
 }
 

@@ -21,7 +21,7 @@ const OBSTACLES: &str = "
     SELECT product,
         EXISTS (SELECT FROM payees JOIN accounts AS payer USING (account)
             WHERE paid_to = $1 AND payer.state <> 'closed') AS is_paid,
-        EXISTS (SELECT FROM entries WHERE entries.account = $1 AND value_day > booking_day
+        EXISTS (SELECT FROM entry_rows AS entries WHERE entries.account = $1 AND value_day > booking_day
             AND value_day > $2::date AND booking_day > $2::date - 31) AS is_ahead
     FROM accounts WHERE accounts.account = $1";
 /// Selects the loans whose instalments are collected from the account `$1`.

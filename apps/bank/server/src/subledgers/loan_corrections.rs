@@ -38,7 +38,7 @@ const REPAYMENTS: &str = "
         coalesce(sum(entries.amount_minor) FILTER (WHERE entries.account = $1), 0)::bigint AS principal
     FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
     WHERE postings.posting = ANY(ARRAY(
-            SELECT posting FROM entries WHERE account = $2 AND booking_day >= (SELECT opened_on FROM accounts WHERE account = $1)))
+            SELECT posting FROM entry_rows WHERE account = $2 AND booking_day >= (SELECT opened_on FROM accounts WHERE account = $1)))
         AND kind = 'repayment' AND state = 'completed' AND postings.account = $1
     GROUP BY postings.posting ORDER BY 2, 1";
 /// Selects how much written-off principal, interest and penalty interest the posting `$1` has recovered. The sums are

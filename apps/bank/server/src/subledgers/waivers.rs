@@ -24,7 +24,7 @@ const LAST_INTEREST_WAIVER: &str =
 /// awaits the next end of day, if version 0.1 was the last to accrue the account, or if a set-aside deposit will pay
 /// into the account late.
 const PENDING_CORRECTIONS: &str = "
-    SELECT FROM entries WHERE account = $1 AND value_day < booking_day
+    SELECT FROM entry_rows WHERE account = $1 AND value_day < booking_day
         AND booking_day >= (SELECT until FROM deposit_state WHERE account = $1)
     UNION ALL SELECT FROM deposit_state WHERE account = $1 AND floored_until IS DISTINCT FROM until
     UNION ALL SELECT FROM payees JOIN skipped_accounts USING (account) WHERE paid_to = $1 LIMIT 1";

@@ -11,7 +11,8 @@ use crate::end_of_day::{await_closed, cut_off};
 use crate::messages::open_day;
 use crate::support::{World, fresh_key};
 
-/// Adds `$DAYS` closed days, each with a deposit to every account, and moves the business day through them.
+/// Adds `$DAYS` closed days, each with a deposit to every account, and moves the business day through them. Every
+/// second day has inline entries.
 const HISTORY: &str = "
     DO $$ BEGIN
         UPDATE business_day SET day = day - $DAYS;
@@ -25,11 +26,12 @@ const HISTORY: &str = "
         1000 + 3 * row_number() OVER (ORDER BY step, account) AS entry
     FROM business_day, generate_series(1, $DAYS) AS step, accounts;
     INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text, booking_day, value_day, first_entry,
-        last_entry, created_at)
-    SELECT posting, 'deposit', 'completed', account, 1, 'CNY', '', day, day, entry, entry + 1, day FROM history;
-    INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
-    SELECT entry, posting, day, account, 1, 'CNY', step, day FROM history
-    UNION ALL SELECT entry + 1, posting, day, 'cash', -1, 'CNY', NULL, day FROM history ORDER BY 1;
+        last_entry, created_at, account_balance)
+    SELECT posting, 'deposit', 'completed', account, 1, 'CNY', '', day, day, entry, entry + 1, day, CASE step % 2 WHEN 0 THEN step END
+    FROM history;
+    INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
+    SELECT entry, posting, day, account, 1, 'CNY', step, day FROM history WHERE step % 2 = 1
+    UNION ALL SELECT entry + 1, posting, day, 'cash', -1, 'CNY', NULL, day FROM history WHERE step % 2 = 1 ORDER BY 1;
     INSERT INTO closed_days SELECT day, max(entry) + 1, day + 1, max(entry) + 2 FROM history GROUP BY day ORDER BY day;
     INSERT INTO turnovers
     SELECT day, '0001/0001/100101', 'CNY', sum(step), 0 FROM history GROUP BY day
@@ -89,7 +91,7 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
         .await
         .unwrap();
     admin
-        .batch_execute("VACUUM ANALYZE entries, postings, closed_days, turnovers")
+        .batch_execute("VACUUM ANALYZE entry_rows, postings, closed_days, turnovers")
         .await
         .unwrap();
     unit.bank.start().await;
@@ -218,7 +220,7 @@ async fn assert_age_costs_nothing(mode: &str) {
     assert!(
         old.statements
             .keys()
-            .filter(|sql| sql.contains("entries"))
+            .filter(|sql| sql.contains("entries") || sql.contains("entry"))
             .count()
             >= 15
     );
@@ -260,15 +262,15 @@ async fn latest_entries_match_a_sort_when_days_overlap() {
     let admin = world.units[0].postgres.admin().await;
     let overlapping = "
         SET session_replication_role = replica;
-        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, value_day)
-        SELECT n, gen_random_uuid(), date '2020-01-01' + n / 8 - (hashint4(n) & 1), 'cash', 1, 'CNY', '2020-01-01'
+        INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, value_day, balance_after)
+        SELECT n, gen_random_uuid(), date '2020-01-01' + n / 8 - (hashint4(n) & 1), '1', 1, 'CNY', '2020-01-01', n
         FROM generate_series(1, 48) AS n";
     admin.batch_execute(overlapping).await.unwrap();
 
     let differences = "
         SELECT count(*)
         FROM generate_series(1, 49) AS below, generate_series(1, 12) AS size, (SELECT DISTINCT booking_day AS day FROM entries) AS days
-        WHERE ARRAY(SELECT entry FROM latest_entries('cash', day, below, size))
+        WHERE ARRAY(SELECT entry FROM latest_entries('1', day, below, size))
             <> ARRAY(SELECT entry FROM entries WHERE booking_day <= day AND entry < below ORDER BY entry DESC LIMIT size)";
     admin.batch_execute("SET jit = off").await.unwrap();
     assert_eq!(

@@ -128,7 +128,7 @@ async fn balances_intraday_and_settles_members() {
     // A one-sided entry is detected.
     let stray = "
         SET session_replication_role = replica;
-        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, value_day)
+        INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, value_day)
         SELECT nextval('entry_number'), posting, day, 'cash', 7, 'CNY', day FROM postings, business_day
         WHERE kind = 'deposit' LIMIT 1";
     admin.batch_execute(stray).await.unwrap();
@@ -159,7 +159,8 @@ async fn verified_trial(world: &World, admin: &Client) -> Value {
         .get(0);
     let without = "BEGIN; UPDATE business_day SET aggregated_through = 0;
         CREATE TEMP TABLE saved AS TABLE gl_aggregates; DELETE FROM gl_aggregates;
-        SET LOCAL session_replication_role = replica; UPDATE entries SET default_gl = NULL; COMMIT";
+        SET LOCAL session_replication_role = replica; UPDATE entry_rows SET default_gl = NULL;
+        UPDATE postings SET account_gl = NULL, contra_gl = NULL; COMMIT";
     admin.batch_execute(without).await.unwrap();
     assert_eq!(aggregated, trial(world, "unit-1", "").await);
 

@@ -5,7 +5,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::support::{World, fresh_key, invariants, wait_for};
 
-/// Returns SQL that inserts a deposit posting of 5 with the given entry rows.
+/// Returns SQL that inserts a deposit posting of 5 with the given entry rows, in the way of version 0.1.
 pub(crate) fn posting_sql(account: &str, rows: &str) -> String {
     format!(
         "WITH n AS (SELECT nextval('entry_number') AS e, nextval('entry_number'), booking_day() AS day),
@@ -108,9 +108,9 @@ async fn schema_enforces_double_entry() {
         fresh("(0, 'cash', -5, 'CNY', NULL), (1, '000000000000000000', 5, 'CNY', 5)"),
         // Below the limit.
         fresh(&format!("(0, 'cash', 96, 'CNY', NULL), (1, '{a}', -96, 'CNY', -1)")),
-        "UPDATE entries SET amount_minor = 1".to_owned(),
-        "DELETE FROM entries".to_owned(),
-        "TRUNCATE entries".to_owned(),
+        "UPDATE entry_rows SET amount_minor = 1".to_owned(),
+        "DELETE FROM entry_rows".to_owned(),
+        "TRUNCATE entry_rows".to_owned(),
         "DELETE FROM postings".to_owned(),
         format!("UPDATE accounts SET balance_minor = balance_minor + 1 WHERE account = '{a}'"),
         format!("UPDATE accounts SET balance_minor = -1 WHERE account = '{a}'"),

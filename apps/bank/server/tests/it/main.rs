@@ -19,6 +19,7 @@ mod general_ledger;
 mod holds;
 mod imports;
 mod incoming_payments;
+mod inline_entries;
 mod ledger;
 mod messages;
 mod officers;

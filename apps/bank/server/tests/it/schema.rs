@@ -100,12 +100,18 @@ async fn migrate(admin: &Client, desired: &[Migration]) {
         .iter()
         .filter(|migration| drift.pending.contains(&migration.version))
     {
+        let statements = if migration.is_transactional() {
+            migration.sql.as_str()
+        } else {
+            admin.batch_execute(&migration.sql).await.unwrap();
+            "SELECT"
+        };
+
         let sql = format!(
             "BEGIN; SET LOCAL ROLE {DATABASE}; SET LOCAL search_path = public;
-            DO $block$ BEGIN EXECUTE $migration${}$migration$; END $block$;
+            DO $block$ BEGIN EXECUTE $migration${statements}$migration$; END $block$;
             INSERT INTO dujiang_migrations (component, version, checksum) VALUES ('bank', {}, decode('{}', 'hex'));
             COMMIT",
-            migration.sql,
             migration.version,
             checksum(migration)
         );
@@ -177,6 +183,12 @@ async fn database_of_version_0_1_gets_the_functions_of_a_new_database() {
         .query_one("SELECT sum(balance_minor)::bigint FROM accounts", &[])
         .await;
     assert_eq!(sum.unwrap().get::<_, i64>(0), 1_700);
+
+    // A rollback stays possible until the ledger is converted.
+    let inline = "SELECT FROM postings WHERE account_balance IS NOT NULL";
+    assert_eq!(old.execute(inline, &[]).await.unwrap(), 0);
+    world.units[0].bank.convert(&[]).await.unwrap();
+    assert_eq!(old.execute(inline, &[]).await.unwrap(), 2);
 
     world.account(1, 0, 0).await;
     let new = world.units[1].postgres.admin().await;

@@ -114,7 +114,7 @@ async fn restores_dropped_table_across_move_and_failover() {
     let entries = query(&cluster, "unit-1", "SELECT count(*) FROM entries").await;
     let before = Timestamp::now();
     let dba = superuser(&cluster, (0..3).find(|number| dc(*number) == home).unwrap()).await;
-    let lost = "INSERT INTO dujiang_inbox VALUES ('lost-message', '', 200, ''); DROP TABLE entries CASCADE";
+    let lost = "INSERT INTO dujiang_inbox VALUES ('lost-message', '', 200, ''); DROP TABLE entry_rows CASCADE";
     dba.batch_execute(lost).await.unwrap();
 
     for unreachable in [

@@ -73,7 +73,7 @@ async fn migrates_in_waves_and_rotates_passwords() {
         "the approval is for one unit"
     );
     assert!(
-        write(&cluster, "unit-2", "DELETE FROM entries")
+        write(&cluster, "unit-2", "DELETE FROM entry_rows")
             .await
             .unwrap_err()
             .contains("is rejected")

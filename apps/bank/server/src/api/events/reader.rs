@@ -26,12 +26,11 @@ const RETENTION: &str = "
         SELECT last_entry FROM closed_days WHERE day < (SELECT day FROM business_day) - $1::int ORDER BY day DESC LIMIT 1
     ), 0) AS expired";
 const POSTINGS: &str = "
-    SELECT entry AS number, posting, kind, postings.account, to_account, postings.amount_minor, postings.currency, text,
+    SELECT first_entry AS number, posting, kind, postings.account, to_account, postings.amount_minor, postings.currency, text,
         postings.booking_day, postings.value_day, peer_posting, reverses, last_entry,
         (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
-    FROM entries JOIN postings USING (posting)
-    WHERE entry > $1 AND entry <= $2 AND entry = first_entry
-    ORDER BY entry LIMIT $3";
+    FROM postings WHERE first_entry > $1 AND first_entry <= $2
+    ORDER BY first_entry LIMIT $3";
 const ENTRIES: &str = "
     SELECT entries.posting, account, amount_minor, currency, balance_after
     FROM unnest($1::uuid[], $2::bigint[], $3::bigint[]) AS made (posting, first, last)

@@ -19,9 +19,11 @@ use crate::operations::year_end::{self, TurnoverBefore, is_year_end};
 const CLOSE: &str = "
     INSERT INTO closed_days (day, last_entry)
     SELECT $1::date,
-        coalesce((
-            SELECT entry FROM (SELECT entry, booking_day FROM entries WHERE entry > previous ORDER BY entry DESC OFFSET 0) AS recent
+        greatest((
+            SELECT entry FROM (SELECT entry, booking_day FROM entry_rows WHERE entry > previous ORDER BY entry DESC OFFSET 0) AS recent
             WHERE booking_day = $1::date ORDER BY entry DESC LIMIT 1
+        ), (
+            SELECT last_entry FROM postings WHERE first_entry > previous AND booking_day = $1::date ORDER BY first_entry DESC LIMIT 1
         ), previous)
     FROM coalesce((SELECT last_entry FROM closed_days ORDER BY day DESC LIMIT 1), 0) AS previous";
 /// Stores the cumulative debit and credit totals per general ledger key at the end of the day `$1`: the totals of the

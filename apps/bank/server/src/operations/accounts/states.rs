@@ -36,7 +36,7 @@ const RESET_ACTIVITY: &str = "UPDATE deposit_state SET last_activity_on = $2 WHE
 /// Selects the last booking day on which the account `$1` had customer activity, to decide whether it may become
 /// dormant. Interest does not count.
 const LAST_ACTIVITY: &str = "
-    SELECT entries.booking_day FROM entries JOIN postings USING (posting)
+    SELECT entries.booking_day FROM account_entries AS entries JOIN postings USING (posting)
     WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entries.booking_day DESC LIMIT 1";
 const OPENED: &str = "SELECT opened_on FROM accounts WHERE account = $1";
 /// The maximum number of blocks, including lifted blocks, that are listed with an account's state. The newest blocks

@@ -21,8 +21,10 @@ pub(super) struct Writes {
 
 impl Writes {
     pub(super) fn statements(&self) -> Vec<BoundStatement<'_>> {
+        let [inline_postings, other_postings] = self.postings.statements();
         [
-            self.postings.post(),
+            inline_postings,
+            other_postings,
             self.outbox.send(),
             self.inbox.record(),
             self.payments.queue(),

@@ -419,7 +419,7 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
         "{output}"
     );
     let interest = format!(
-        "UPDATE entries SET amount_minor = entries.amount_minor + sign(entries.amount_minor)::bigint FROM postings
+        "UPDATE entry_rows AS entries SET amount_minor = entries.amount_minor + sign(entries.amount_minor)::bigint FROM postings
         WHERE postings.posting = entries.posting AND kind = 'interest' AND postings.account = '{term}'"
     );
     admin.batch_execute(&interest).await.unwrap();

@@ -257,7 +257,7 @@ async fn charges_and_collects_scheduled_fees() {
     );
     let twice = format!(
         "SET session_replication_role = replica;
-        UPDATE entries SET amount_minor = entries.amount_minor * 2 FROM postings
+        UPDATE entry_rows AS entries SET amount_minor = entries.amount_minor * 2 FROM postings
         WHERE postings.posting = entries.posting AND kind = 'collection' AND postings.account = '{rich}'"
     );
     admin.batch_execute(&twice).await.unwrap();
@@ -337,11 +337,11 @@ async fn audit_command_detects_wrong_or_missing_fees() {
         .unwrap();
     let of_march = "postings.posting = entries.posting AND kind = 'fee_due' AND entries.booking_day = '2026-03-31'";
     let more = format!(
-        "UPDATE entries SET amount_minor = entries.amount_minor + sign(entries.amount_minor)::bigint FROM postings
+        "UPDATE entry_rows AS entries SET amount_minor = entries.amount_minor + sign(entries.amount_minor)::bigint FROM postings
         WHERE {of_march} AND postings.account = '{rich}'"
     );
     let none = format!(
-        "DELETE FROM entries USING postings WHERE {of_march} AND postings.account = '{poor}'"
+        "DELETE FROM entry_rows AS entries USING postings WHERE {of_march} AND postings.account = '{poor}'"
     );
     admin.batch_execute(&more).await.unwrap();
     admin.batch_execute(&none).await.unwrap();

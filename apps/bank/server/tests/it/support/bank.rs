@@ -235,6 +235,26 @@ impl Bank {
         .await
     }
 
+    /// Runs `dujiang-bank convert`. Returns stdout after a success, and otherwise stderr.
+    pub(crate) async fn convert(&self, args: &[&str]) -> Result<String, String> {
+        wait_for("the conversion ends", || async {
+            let mut command = self.command(&[&["convert"], args].concat());
+            let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+                .await
+                .unwrap();
+            if output.status.success() {
+                return Some(Ok(String::from_utf8(output.stdout).unwrap()));
+            }
+
+            // On a busy machine, a connection or a statement of an audit can time out.
+            let error = String::from_utf8(output.stderr).unwrap();
+            eprintln!("{error}");
+            let is_final = error.contains("found discrepancies") || error.contains("has stopped");
+            is_final.then_some(Err(error))
+        })
+        .await
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = self.child.as_ref().unwrap().id();
         kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();

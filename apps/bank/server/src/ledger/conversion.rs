@@ -1,0 +1,33 @@
+//! Moves the entries of existing payments into their postings' rows, one batch at a time (ADR 0159).
+
+use dujiang_sdk::{Failure, Transaction, TransactionBody};
+
+const CONVERT: &str = "SELECT examined, converted FROM convert_postings($1)";
+
+/// A transaction that enables inline entries, and converts the plain payments among the next postings. The database
+/// stores the position, so the transaction can be repeated after any failure, and from any process.
+#[derive(Debug, Clone, Copy)]
+pub struct ConvertPostings {
+    /// The number of postings to examine. Only these postings are locked, and no account.
+    pub batch_size: i32,
+}
+
+/// The result of [`ConvertPostings`].
+#[derive(Debug, Clone, Copy)]
+pub struct ConvertedBatch {
+    /// The number of postings whose entries have become inline.
+    pub converted: i32,
+    /// Whether the batch has reached the end of the ledger.
+    pub is_last: bool,
+}
+
+impl TransactionBody for ConvertPostings {
+    type Output = ConvertedBatch;
+    async fn run(&self, tx: &Transaction) -> Result<ConvertedBatch, Failure> {
+        let row = tx.query_one(CONVERT, &[&self.batch_size]).await?;
+        Ok(ConvertedBatch {
+            converted: row.try_get("converted")?,
+            is_last: row.try_get::<_, i32>("examined")? < self.batch_size,
+        })
+    }
+}
