@@ -87,7 +87,8 @@ spec:
       UNION ALL
       SELECT format('the balance of %s differs from its entries', account) FROM public.accounts
       LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
-      WHERE balance_minor <> coalesce(sum, 0)
+      LEFT JOIN public.archived_balances AS archived USING (account)
+      WHERE balance_minor <> coalesce(sum, 0) + coalesce(archived.amount_minor, 0)
     split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
     reconcile:
       export: public.export_restore_facts
@@ -106,6 +107,7 @@ spec:
       - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
       - { name: discrepancies, title: { en: Discrepancies, zh: 差错 }, path: /v1/reports/restores }
       - { name: arrears, title: { en: Arrears, zh: 逾期贷款 }, path: /v1/reports/arrears }
+      - { name: archive, title: { en: Archive, zh: 账务归档 }, path: /v1/reports/archive }
 
   # Every gateway is an authoritative DNS server for these names.
   #   dig +short @127.0.11.1 -p 5300 www.bank.example

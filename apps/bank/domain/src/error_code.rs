@@ -34,6 +34,8 @@ dujiang_types::error_codes! {
         NotReversible = "posting.not_reversible", 409, "Posting not reversible";
         /// The posting does not exist.
         PostingNotFound = "posting.not_found", 404, "Posting not found";
+        /// The database lacks the posting, and postings of that age have moved to the archive.
+        PostingArchived = "posting.archived", 410, "Posting may be archived";
         /// The hold does not exist.
         HoldNotFound = "hold.not_found", 404, "Hold not found";
         /// The hold was captured or released, or has expired.

@@ -51,20 +51,20 @@ $$;
 CREATE OR REPLACE VIEW entry_sources AS
 SELECT
     entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl,
-    entry AS indexed_number, true AS is_present
+    entry AS indexed_number, true AS is_present, false AS is_inline
 FROM entry_rows
 UNION ALL
 -- The entry on the posting's own account.
 SELECT
     CASE WHEN credits_own_account(kind) THEN last_entry ELSE first_entry END, posting, booking_day, account,
     CASE WHEN credits_own_account(kind) THEN amount_minor ELSE -amount_minor END, currency, account_balance, value_day,
-    NULL::text COLLATE "C", account_gl, first_entry, account_balance IS NOT NULL
+    NULL::text COLLATE "C", account_gl, first_entry, account_balance IS NOT NULL, true
 FROM postings
 UNION ALL
 -- The credit of a payee in this unit.
 SELECT
     last_entry, posting, booking_day, to_account, amount_minor, currency, payee_balance, value_day,
-    NULL::text COLLATE "C", contra_gl, first_entry, payee_balance IS NOT NULL
+    NULL::text COLLATE "C", contra_gl, first_entry, payee_balance IS NOT NULL, true
 FROM postings
 UNION ALL
 -- The entry on an internal account.
@@ -73,14 +73,20 @@ SELECT
     contra_account(kind, to_account), CASE WHEN credits_own_account(kind) THEN -amount_minor ELSE amount_minor END,
     currency, NULL::bigint, value_day, NULL::text COLLATE "C",
     CASE contra_account(kind, to_account) WHEN 'in_transit' THEN '0000/0000/300101' ELSE contra_gl END,
-    first_entry, account_balance IS NOT NULL AND payee_balance IS NULL
+    first_entry, account_balance IS NOT NULL AND payee_balance IS NULL, true
 FROM postings;
 
 -- All entries, for queries that read the whole ledger. A condition on this view does not avoid a full scan.
+--
+-- Version 0.1 reads only this view, and must keep its plans until the ledger is converted. The inline entries are
+-- therefore a separate subquery, which the planner knows to be empty. Without that subquery, PostgreSQL 15 would expect
+-- to sort all postings, and would not read `entry_rows` in index order.
 CREATE OR REPLACE VIEW entries AS
+SELECT * FROM entry_rows
+UNION ALL
 SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
 FROM entry_sources
-WHERE is_present;
+WHERE is_inline AND is_present;
 
 -- Version 0.1 inserts into `entries`. Unlike a row trigger, a rule keeps the entries together in one statement, which
 -- apply_entries() requires.
@@ -128,7 +134,9 @@ $$;
 -- The index is ordered by day first. That order differs from the order of numbers only between adjacent days, because
 -- end of day books on one day while the next is open. So a page in index order can lack entries only of its first day
 -- and of the day before.
-CREATE OR REPLACE FUNCTION latest_entries(of_account text, through_day date, below_entry bigint, page_size bigint)
+CREATE OR REPLACE FUNCTION latest_stored_entries(
+    of_account text, through_day date, below_entry bigint, page_size bigint
+)
 RETURNS SETOF entry_rows
 LANGUAGE sql STABLE AS $$
     WITH candidates AS NOT MATERIALIZED (

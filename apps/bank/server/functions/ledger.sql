@@ -4,7 +4,7 @@
 -- runs booking_day() and apply_inline_entries(). Measure the throughput of transfers after changing either.
 
 -- Trigger function that rejects the statement. The trigger's argument becomes the error's hint. Only the hooks of an
--- unfinished split may delete rows.
+-- unfinished split, and the functions of archive.sql, may delete rows.
 CREATE OR REPLACE FUNCTION reject_change()
 RETURNS trigger
 LANGUAGE plpgsql AS $$
@@ -13,6 +13,13 @@ BEGIN
         IF EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
             RETURN NULL;
         END IF;
+    END IF;
+
+    IF TG_OP = 'DELETE'
+        AND TG_TABLE_NAME IN ('postings', 'entry_rows', 'archive_files')
+        AND current_setting('bank.is_archiving', true) = 'on'
+    THEN
+        RETURN NULL;
     END IF;
 
     RAISE EXCEPTION '% on % is rejected', TG_OP, TG_TABLE_NAME

@@ -146,6 +146,10 @@ BEGIN
     GROUP BY bucket;
 
     IF NOT of_recent THEN
+        RETURN QUERY
+        SELECT 'sum', 'transfers in bucket ' || bucket, jsonb_build_object('total', total, 'is_recent', false)
+        FROM archived_transit;
+
         RETURN;
     END IF;
 

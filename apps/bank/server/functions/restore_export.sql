@@ -163,7 +163,9 @@ $$;
 CREATE OR REPLACE FUNCTION history_before(since timestamptz, slots int4multirange)
 RETURNS TABLE (relation text, count bigint)
 LANGUAGE sql STABLE AS $$
-    SELECT 'postings', count(*)
+    SELECT 'postings', count(*) + (
+        SELECT coalesce(sum(postings), 0)::bigint FROM archived_balances WHERE account_slot(account) <@ slots
+    )
     FROM postings
     WHERE created_at < since AND account_slot(account) <@ slots
     UNION ALL
@@ -361,6 +363,12 @@ DECLARE
     slots CONSTANT int4multirange := request ->> 'slots';
     own_slots CONSTANT int4multirange := request ->> 'own_slots';
 BEGIN
+    -- The facts, and the check of the day before them, come from postings in the database.
+    IF NOT is_promotion AND since - interval '24 hours' <= archived_until() THEN
+        RAISE EXCEPTION 'a unit has archived its postings until %; restore to a time at least one day later',
+            archived_until();
+    END IF;
+
     IF request ->> 'stage' = 'check' THEN
         RETURN QUERY SELECT * FROM transit_sums(request, true);
 

@@ -48,6 +48,10 @@ BEGIN
     UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
 
     IF is_new THEN
+        -- Both units keep the archive's files. The cleanup would change a month that is still being written.
+        DELETE FROM archive_months WHERE state IN ('sorting', 'writing');
+        TRUNCATE archive_queue, archived_transit;
+
         TRUNCATE turnovers, gl_aggregates;
         UPDATE business_day SET aggregated_through = inherited_through();
 
@@ -193,6 +197,7 @@ BEGIN
     END IF;
 
     -- Finally the remaining tables, in one transaction.
+    DELETE FROM archived_balances WHERE pending.inherited_through IS NOT NULL AND account_slot(account) <@ pending.lost;
     DELETE FROM payment_claims WHERE slot <@ pending.lost;
     DELETE FROM payment_outcomes WHERE account_slot(account) <@ pending.lost;
     DELETE FROM holds WHERE account_slot(account) <@ pending.lost;

@@ -21,8 +21,10 @@ use crate::clearing::iso20022::BankIdentity;
 use crate::common::broadcast::log_rejection;
 use crate::common::resolver::AccountResolver;
 use crate::common::{input, split};
+use crate::jobs::archive::Archiver;
 use crate::jobs::end_of_day::metrics::Metrics;
 use crate::jobs::end_of_day::runner;
+use crate::jobs::failing::FailingJobs;
 use crate::jobs::{clearing, gl_aggregation, hold_expiry};
 use crate::operations::customers::claims::{self, CLAIM_MESSAGE};
 use crate::operations::exchange::rates::{self, EXCHANGE_RATE_MESSAGE};
@@ -41,6 +43,8 @@ pub struct BankConfig {
     pub cut_off: Option<Time>,
     /// First business day of new units. Defaults to today.
     pub first_day: Option<Date>,
+    /// The number of days after which a closed month moves to the archive; `None` if months stay in the database.
+    pub archive_after_days: Option<u16>,
     /// The identifiers of this bank in ISO 20022 messages.
     pub identity: BankIdentity,
     /// The clearing system. Without one, interbank payments are rejected.
@@ -57,6 +61,8 @@ pub struct Bank {
     api: Arc<ApiState>,
     cut_off: Option<Time>,
     end_of_day_metrics: Metrics,
+    archiver: Archiver,
+    failing_jobs: FailingJobs,
     migrations: &'static [Migration],
 }
 
@@ -78,6 +84,8 @@ impl Bank {
             )),
             cut_off: config.cut_off,
             end_of_day_metrics: Metrics::default(),
+            archiver: Archiver::new(config.archive_after_days),
+            failing_jobs: FailingJobs::default(),
             migrations: config
                 .first_day
                 .map_or_else(schema::migrations, schema::with_first_day),
@@ -194,13 +202,19 @@ impl Application for Bank {
                 clearing::run(unit.clone(), config, &self.api.identity, resolver).await;
             }
         };
-        let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);
+        let end_of_day = runner::run(
+            unit.clone(),
+            self.cut_off,
+            &self.end_of_day_metrics,
+            &self.failing_jobs,
+        );
         let aggregation = gl_aggregation::run(unit.clone());
         let files = scheduled_files::run(unit.clone(), &self.api);
         tokio::join!(
             end_of_day,
             aggregation,
             files,
+            Box::pin(self.archiver.run(&unit, &self.failing_jobs)),
             hold_expiry::expire(unit.clone()),
             clearing
         );
@@ -208,6 +222,8 @@ impl Application for Bank {
 
     fn register(&self, metrics: &mut Registry) {
         self.end_of_day_metrics.register(metrics);
+        self.archiver.register(metrics);
+        self.failing_jobs.register(metrics);
     }
 }
 

@@ -11,11 +11,12 @@
 //! | use cases | `operations` | one transaction body per business operation, and the batch of the frequent ones |
 //! | posting | `engine`, `subledgers` | payment decisions; deposit, loan and receivable state |
 //! | ledger | `ledger` | account locks, postings and turnover |
-//! | support | `catalog`, `clearing`, `journal`, `policy` | reference data, adapters and access rules |
+//! | support | `archive`, `catalog`, `clearing`, `journal`, `policy` | old entries, reference data, adapters and access rules |
 //! | base | `common` | validation, row decoding, chart of accounts, business day |
 
 mod api;
 mod application;
+mod archive;
 mod audit;
 mod catalog;
 mod clearing;
@@ -33,12 +34,14 @@ mod subledgers;
 mod tasks;
 
 pub use application::{Bank, BankConfig};
+pub use archive::file::ArchiveFile;
 pub use audit::extract::AuditExtract;
 pub use audit::queries::{AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES};
 pub use clearing::adapter::{ClearingConfig, ClearingSystem, InboundMessage, Unreachable};
 pub use clearing::iso20022::BankIdentity;
 pub use clearing::simulated::SimulatedClearing;
 pub use common::input::{AMOUNT_MINOR_MAX, BALANCE_MINOR_MAX};
+pub use jobs::archive::ARCHIVE_AFTER_DAYS_MIN;
 pub use jobs::gl_aggregation::aggregate_entries;
 pub use journal::verify::{
     CheckpointError, JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name,

@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use dujiang_bank::{Bank, BankConfig, BankIdentity, ClearingConfig, SimulatedClearing};
+use dujiang_bank::{
+    ARCHIVE_AFTER_DAYS_MIN, Bank, BankConfig, BankIdentity, ClearingConfig, SimulatedClearing,
+};
 use dujiang_sdk::{Options, Server, log_to_stderr};
 use jiff::civil::{Date, Time};
 
@@ -45,6 +47,9 @@ enum Command {
     /// Audits the local units, converts their payments in small batches, and audits the units again. An interrupted run
     /// can be repeated. Convert only once the upgrade is final: version 0.1 reads a converted ledger too slowly.
     Convert(commands::convert::ConvertArgs),
+    /// Verifies or exports the Parquet files of archived months.
+    #[command(subcommand)]
+    Archive(commands::archive::Command),
     /// Writes this version's schema migrations into a directory, for `dujiang db migrate --dir`.
     Migrations {
         /// The directory; it is created if necessary.
@@ -73,6 +78,10 @@ struct Args {
     /// First business day of new units, such as the open day of a legacy system. Defaults to today.
     #[arg(long, value_name = "YYYY-MM-DD")]
     first_day: Option<Date>,
+    /// Move each month to the archive this many days after its end; at least 125. Without it, months stay in the
+    /// database.
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u16).range(i64::from(ARCHIVE_AFTER_DAYS_MIN)..))]
+    archive_after_days: Option<u16>,
     /// Clearing system adapter. Without one, interbank payments are rejected.
     #[arg(long, value_name = "ADAPTER", requires = "bank_code")]
     clearing: Option<ClearingAdapter>,
@@ -144,6 +153,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
         (Some(Command::Journal(command)), _) => commands::journal::run(command).await,
         (Some(Command::Audit(args)), _) => commands::audit::run(args).await,
         (Some(Command::Convert(args)), _) => commands::convert::run(args).await,
+        (Some(Command::Archive(command)), _) => commands::archive::run(command).await,
         (Some(Command::Migrations { dir }), _) => Ok(write_migrations(&dir)?),
         (None, Some(args)) => serve(args).await,
         (None, None) => Err(Cli::command().render_usage().to_string().into()),
@@ -172,6 +182,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let Args {
         cut_off,
         first_day,
+        archive_after_days,
         require_kyc,
         legacy_number_lengths,
         bank_code,
@@ -186,6 +197,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let bank = Bank::new(BankConfig {
         cut_off,
         first_day,
+        archive_after_days,
         identity,
         clearing,
         require_kyc,

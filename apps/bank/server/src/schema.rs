@@ -50,6 +50,7 @@ const FROZEN: &[(i32, &str)] = &[
     ),
     (29, include_str!("../migrations/029_postings_by_payee.sql")),
     (30, include_str!("../migrations/030_entry_rows.sql")),
+    (33, include_str!("../migrations/033_archive.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only
@@ -68,6 +69,7 @@ const FUNCTIONS: &str = concat!(
     include_str!("../functions/restore_replay.sql"),
     include_str!("../functions/restore_apply.sql"),
     include_str!("../functions/restore_check.sql"),
+    include_str!("../functions/archive.sql"),
     include_str!("../functions/imports.sql"),
 );
 

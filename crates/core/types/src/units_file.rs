@@ -7,6 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::auth::Jwks;
 use crate::{DcId, Slot, SlotRange, UnitId};
 
+/// The port on which an agent stores the files of applications in backup repositories, and returns those files.
+pub const FILES_PORT: u16 = 7101;
+/// The size limit of one application file, in bytes.
+pub const FILE_BYTES_MAX: usize = 16 << 20;
+
+fn default_files_port() -> u16 {
+    FILES_PORT
+}
+
 /// The content of `units.json`, which covers all of the host's applications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitsFile {
@@ -17,6 +26,9 @@ pub struct UnitsFile {
     pub gateway: String,
     /// Base URL of the local gateway's mutual TLS listener, for messages between units.
     pub mesh: String,
+    /// The port on which the agent of a replica's host stores and returns application files.
+    #[serde(default = "default_files_port")]
+    pub files_port: u16,
     /// The units that have a replica on this host, each with the details for connecting to that replica.
     pub units: Vec<LocalUnit>,
     /// The units of the host's applications that have no replica on this host, and are reached through the gateway.

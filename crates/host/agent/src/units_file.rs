@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::Placement;
-use dujiang_types::units_file::{LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
+use dujiang_types::units_file::{FILES_PORT, LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
 use dujiang_types::{HostId, UnitId};
 
 use crate::cache::ResourceCache;
@@ -60,6 +60,7 @@ pub(crate) fn build(
         dc: host.dc.clone(),
         gateway: host.gateway_url(&dc.gateway),
         mesh,
+        files_port: FILES_PORT,
         units,
         remote_units,
         issuers,

@@ -8,6 +8,7 @@ use dujiang_pki::{Identity, Keyring, SpiffeId};
 use dujiang_service::files::read_json;
 use dujiang_types::units_file::UnitsFile;
 
+use crate::files::agent_client;
 use crate::units::{Units, UnitsError};
 
 /// The settings with which an instance of an SDK application starts: its listen address, and the paths of the files
@@ -89,6 +90,7 @@ pub(crate) fn open_units(
         units,
         secret,
         Tls::new(identity, dc)?,
+        agent_client(identity)?.build()?,
         role,
         application,
     )?)

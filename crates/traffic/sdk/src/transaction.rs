@@ -13,6 +13,7 @@ use tokio_postgres::types::ToSql;
 
 use crate::destinations::Destinations;
 use crate::failure::Failure;
+use crate::files::Files;
 use crate::metrics::Metrics;
 use crate::pool::PooledSession;
 use crate::session::{BoundStatement, Ending};
@@ -60,6 +61,7 @@ pub struct Transaction {
     mode: Mode,
     epoch: Epoch,
     snapshot: ProvenSnapshot,
+    files: Files,
     /// Whether a statement has failed or was cancelled. COMMIT would then roll back but report success, so the SDK
     /// refuses to commit.
     broken: AtomicBool,
@@ -156,6 +158,7 @@ impl Transaction {
             mode,
             epoch,
             snapshot: unit.pool.snapshot.clone(),
+            files: unit.files().clone(),
             broken: AtomicBool::new(false),
             destinations: Arc::clone(&unit.destinations),
             relay: unit.destinations.queues(),
@@ -183,6 +186,11 @@ impl Transaction {
 
         let rows = rows.into_iter().collect::<Result<_, _>>()?;
         Ok((tx, rows))
+    }
+
+    /// The application's files. The time for reading a file counts toward the transaction's time limit.
+    pub fn files(&self) -> &Files {
+        &self.files
     }
 
     fn session(&self) -> Result<&PooledSession, Failure> {

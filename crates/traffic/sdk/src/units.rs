@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::bearer::Verifier;
 use crate::destinations::Destinations;
+use crate::files::Files;
 use crate::pool::Pool;
 
 /// One unit of the application that has a replica here: its slots, as the units file lists them, and the pool of
@@ -23,6 +24,7 @@ use crate::pool::Pool;
 pub struct Unit {
     entry: LocalUnit,
     pub(crate) pool: Pool,
+    files: Files,
     /// Wakes the unit's background task after a missing schema or a move to this data center.
     pub(crate) wake: Arc<Notify>,
     /// The error message if an applied migration differs from this release's text of it. Once it is set, the instance
@@ -41,6 +43,7 @@ impl Unit {
     fn new(
         entry: LocalUnit,
         pool: Pool,
+        files: Files,
         wake: Arc<Notify>,
         schema_error: OnceLock<String>,
     ) -> Self {
@@ -48,12 +51,18 @@ impl Unit {
         Self {
             entry,
             pool,
+            files,
             wake,
             schema_error,
             slots_sql,
             needs_refresh: AtomicBool::new(false),
             destinations: Arc::default(),
         }
+    }
+
+    /// The application's files in the backup repositories, through the agent of this unit's replica.
+    pub fn files(&self) -> &Files {
+        &self.files
     }
 
     /// The unit's name.
@@ -126,6 +135,8 @@ struct Inner {
     path: PathBuf,
     secret: Keyring,
     tls: Tls,
+    /// The HTTP client for the files that agents store.
+    agents: reqwest::Client,
     role: String,
     application_name: String,
     table: RwLock<Arc<Table>>,
@@ -150,6 +161,7 @@ impl Units {
         path: &Path,
         secret: Keyring,
         tls: Tls,
+        agents: reqwest::Client,
         role: &str,
         application_name: &str,
     ) -> Result<Self, UnitsError> {
@@ -157,6 +169,7 @@ impl Units {
             path: path.to_owned(),
             secret,
             tls,
+            agents,
             role: role.to_owned(),
             application_name: application_name.to_owned(),
             table: RwLock::default(),
@@ -195,7 +208,8 @@ impl Units {
             .retain(|application, _| *application == inner.role);
 
         let before = self.table();
-        let after = Arc::new(before.updated(file, |entry| self.unit_of(entry)));
+        let files_port = file.files_port;
+        let after = Arc::new(before.updated(file, |entry| self.unit_of(entry, files_port)));
         let first_slots = after.first_slots();
         for unit in after.units.values() {
             unit.destinations.set_units(&first_slots);
@@ -210,14 +224,15 @@ impl Units {
         Ok(())
     }
 
-    fn unit_of(&self, entry: LocalUnit) -> Unit {
+    fn unit_of(&self, entry: LocalUnit, files_port: u16) -> Unit {
         let pool = Pool::new(
             &entry,
             &self.0.secret,
             self.0.tls.clone(),
             &self.0.application_name,
         );
-        Unit::new(entry, pool, Arc::default(), OnceLock::new())
+        let files = Files::with_client(self.0.agents.clone(), &entry.host, files_port);
+        Unit::new(entry, pool, files, Arc::default(), OnceLock::new())
     }
 
     fn table(&self) -> Arc<Table> {
@@ -304,6 +319,7 @@ impl Table {
                 Some(unit) => Arc::new(Unit::new(
                     entry,
                     unit.pool.clone(),
+                    unit.files.clone(),
                     Arc::clone(&unit.wake),
                     unit.schema_error.clone(),
                 )),
@@ -379,19 +395,28 @@ mod tests {
         std::fs::write(&secret, "s").unwrap();
         let secret = Keyring::read(&secret).unwrap();
         let identity = TestCa::default().identity("dc/a/application/shop");
+        let agents = || dujiang_pki::plain_http_client().build().unwrap();
         let tls = Tls::new(&identity, &"a".parse().unwrap()).unwrap();
         assert!(
-            Units::open(&path, secret.clone(), tls.clone(), "shop", "test").is_err(),
+            Units::open(&path, secret.clone(), tls.clone(), agents(), "shop", "test").is_err(),
             "no file yet"
         );
 
         write(&path, &[("unit-1", 1, "0-8191")]);
-        let other = Units::open(&path, secret.clone(), tls.clone(), "lists", "test").unwrap();
+        let other = Units::open(
+            &path,
+            secret.clone(),
+            tls.clone(),
+            agents(),
+            "lists",
+            "test",
+        )
+        .unwrap();
         assert!(
             other.all().is_empty(),
             "other applications' units are ignored"
         );
-        let units = Units::open(&path, secret, tls, "shop", "test").unwrap();
+        let units = Units::open(&path, secret, tls, agents(), "shop", "test").unwrap();
         let first = units.unit(&name("unit-1")).unwrap();
         assert!(first.owns(Slot::new(0).unwrap()) && !first.owns(Slot::new(8192).unwrap()));
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use dujiang_bank_archive::ArchivedEntry;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
     Code, Failure, Parameters, Rejection, Reply, Transaction, TransactionBody, Write,
@@ -11,11 +12,13 @@ use dujiang_sdk::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
+use tokio_postgres::types::Json as SqlJson;
 use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use super::access::Access;
 use super::state::ApiState;
+use crate::archive::history::ArchivedHistory;
 use crate::common::errors::account_not_found;
 use crate::common::input;
 use crate::common::rows::{created_at, currency_of};
@@ -34,14 +37,18 @@ const FIND: &str = "SELECT account, customer, currency, product, product_version
 /// Selects up to `$3` entries of the account `$1` with numbers below `$2`, newest first.
 ///
 /// The query can skip later booking days, because an entry's booking day is at most one day after the booking day of
-/// any entry with a higher number.
+/// any entry with a higher number. `$4` has the archived entries of the page.
 const ENTRIES: &str = "
     SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text,
         (extract(epoch FROM postings.created_at) * 1000000)::bigint AS created_us
     FROM (SELECT booking_day + 1 AS last_day FROM postings WHERE first_entry < $2 ORDER BY first_entry DESC LIMIT 1) AS bound,
-        latest_entries($1, last_day, $2, $3) AS entries,
+        latest_stored_entries($1, last_day, $2, $3) AS entries,
         LATERAL (SELECT kind, text, created_at FROM postings WHERE posting = entries.posting OFFSET 0) AS postings
-    ORDER BY entry DESC";
+    UNION
+    SELECT entry, posting, kind, amount_minor, currency, coalesce(live_balance_minor, balance_minor), text,
+        (extract(epoch FROM created_at) * 1000000)::bigint
+    FROM archived_entries($4)
+    ORDER BY entry DESC LIMIT $3";
 
 /// Opens an account. An overdraft or a cohort also requires the scope `credit:write`.
 #[utoipa::path(
@@ -147,6 +154,25 @@ struct ListEntries {
     limit: u16,
 }
 
+impl ListEntries {
+    /// Reads a page and one more entry, which indicates whether there is a next page.
+    async fn select(
+        &self,
+        tx: &Transaction,
+        archived: &[ArchivedEntry],
+    ) -> Result<Vec<Entry>, Failure> {
+        let account = self.account.to_string();
+        let limit = i64::from(self.limit) + 1;
+        let rows = tx
+            .query(
+                ENTRIES,
+                &[&account, &self.before, &limit, &SqlJson(archived)],
+            )
+            .await?;
+        rows.iter().map(Entry::from_row).collect()
+    }
+}
+
 impl TransactionBody for ListEntries {
     type Output = Entries;
     async fn run(&self, tx: &Transaction) -> Result<Entries, Failure> {
@@ -155,19 +181,23 @@ impl TransactionBody for ListEntries {
             return Err(account_not_found(self.account));
         }
 
-        // The extra row indicates whether there is a next page.
-        let rows = tx
-            .query(
-                ENTRIES,
-                &[&account, &self.before, &(i64::from(self.limit) + 1)],
-            )
-            .await?;
-        let more = rows.len() > usize::from(self.limit);
-        let entries = rows
-            .iter()
-            .take(usize::from(self.limit))
-            .map(Entry::from_row)
-            .collect::<Result<Vec<_>, _>>()?;
+        let page_size = usize::from(self.limit);
+        let mut entries = self.select(tx, &[]).await?;
+        let mut more = entries.len() > page_size;
+
+        // A page ends where the archive begins, so that a look at the recent entries never reads a file.
+        if let Some(history) = ArchivedHistory::of(tx, &account).await? {
+            entries.retain(|entry| entry.entry > history.last_entry);
+            more = true;
+            if entries.is_empty() {
+                let archived = history
+                    .latest(tx, self.before, Timestamp::MAX, page_size + 1)
+                    .await?;
+                entries = self.select(tx, &archived).await?;
+                more = entries.len() > page_size;
+            }
+        }
+        entries.truncate(page_size);
 
         let next_before = if more {
             entries.last().map(|last| last.entry)

@@ -7,9 +7,11 @@ use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, Tr
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
+use tokio_postgres::types::Json as SqlJson;
 use utoipa::{IntoParams, ToSchema};
 
 use super::access::Access;
+use crate::archive::history::{ArchivedHistory, archived_entries};
 use crate::common::input;
 use crate::ledger::opening_balance::{account_currency, opening_balance};
 
@@ -30,16 +32,20 @@ const AT: &str = "
     ), previous_day AS (
         SELECT * FROM made WHERE booking_day < (SELECT booking_day FROM last_day) ORDER BY booking_day DESC, entry DESC LIMIT 1
     )
-    SELECT balance_after AS minor FROM (TABLE last_day UNION ALL TABLE previous_day) AS both_days ORDER BY entry DESC LIMIT 1";
+    SELECT entry, balance_after AS minor FROM (TABLE last_day UNION ALL TABLE previous_day) AS both_days ORDER BY entry DESC LIMIT 1";
 /// Selects the value-dated balance minus the booked balance of the account `$1` at the end of the day `$2`. The query
-/// relies on a value date being at most 31 days after its booking day.
+/// relies on a value date being at most 31 days after its booking day. `$3` has the archived entries of those days.
+/// A back-valued entry never leaves the database.
 const SHIFTED: &str = "
     SELECT (coalesce((
         SELECT sum(amount_minor) FROM entry_rows WHERE account = $1 AND value_day < booking_day
             AND booking_day > $2::date AND value_day <= $2::date
     ), 0) - coalesce((
-        SELECT sum(amount_minor) FROM entry_rows WHERE account = $1 AND value_day > booking_day
-            AND booking_day BETWEEN $2::date - 31 AND $2::date AND value_day > $2::date
+        SELECT sum(amount_minor) FROM (
+            SELECT entry, amount_minor FROM entry_rows WHERE account = $1 AND value_day > booking_day
+                AND booking_day BETWEEN $2::date - 31 AND $2::date AND value_day > $2::date
+            UNION SELECT entry, amount_minor FROM archived_entries($3)
+        ) AS ahead
     ), 0))::bigint AS minor";
 
 /// The point in time for which a balance is requested. Set exactly one field.
@@ -108,16 +114,17 @@ impl TransactionBody for GetBalance {
         let number = self.account.to_string();
         let currency = account_currency(tx, self.account).await?;
         let minor = match self.when {
-            When::Moment(at) => {
-                let row = tx.query_opt(AT, &[&number, &at]).await?;
-                row.map(|row| row.try_get("minor"))
-                    .transpose()?
-                    .unwrap_or_default()
-            }
+            When::Moment(at) => balance_at(tx, &number, at).await?,
             When::BookingDay(day) => opening_balance(tx, self.account, after(day)?).await?,
             When::ValueDay(day) => {
                 let booked = opening_balance(tx, self.account, after(day)?).await?;
-                let row = tx.query_opt(SHIFTED, &[&number, &day]).await?;
+                let since = day.saturating_sub(jiff::Span::new().days(31));
+                let mut ahead = archived_entries(tx, &number, (since, 0), day, usize::MAX).await?;
+                ahead.retain(|entry| entry.value_date() > day);
+
+                let row = tx
+                    .query_opt(SHIFTED, &[&number, &day, &SqlJson(ahead)])
+                    .await?;
                 let shifted = row
                     .map(|row| row.try_get("minor"))
                     .transpose()?
@@ -134,6 +141,25 @@ impl TransactionBody for GetBalance {
             balance: Money::new(minor, currency),
         })
     }
+}
+
+/// The balance after the highest-numbered entry that was written by the time `at`.
+async fn balance_at(tx: &Transaction, account: &str, at: Timestamp) -> Result<i64, Failure> {
+    let (number, minor) = match tx.query_opt(AT, &[&account, &at]).await? {
+        Some(row) => (row.try_get::<_, i64>("entry")?, row.try_get("minor")?),
+        None => (0, 0),
+    };
+
+    if let Some(history) = ArchivedHistory::of(tx, account).await?
+        && number < history.last_entry
+        && let Some(archived) = history.latest(tx, i64::MAX, at, 1).await?.pop()
+        && archived.entry > number
+    {
+        let missing = || Failure::internal("an archived entry has no balance");
+        return archived.balance_after().ok_or_else(missing);
+    }
+
+    Ok(minor)
 }
 
 fn after(day: Date) -> Result<Date, Failure> {

@@ -11,11 +11,13 @@ use dujiang_bank_domain::{AccountNumber, BankCode, Currency, Money};
 use dujiang_sdk::{BoundStatement, Code, Failure, Rejection, Transaction, TransactionBody};
 use jiff::civil::Date;
 use tokio_postgres::Row;
+use tokio_postgres::types::Json as SqlJson;
 use uuid::Uuid;
 
 use super::access::Access;
 use super::state::ApiState;
 use super::xml::Xml;
+use crate::archive::history::archived_entries;
 use crate::clearing::iso20022::{message_header, party};
 use crate::common::errors::{account_not_found, internal_error};
 use crate::common::input;
@@ -36,7 +38,7 @@ const ACCOUNT: &str = "SELECT currency, opened_on, name FROM accounts JOIN custo
 /// The query uses `BETWEEN` for the day because, with `=`, the planner could also satisfy the `ORDER BY` by scanning
 /// the whole primary key.
 const ENTRIES: &str = "
-    SELECT entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
+    SELECT entry, entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
         payment.text, payment.details, payment.account, payment.to_account, payment.reason,
         booked.kind IN ('time_deposit', 'time_deposit_paid') AND EXISTS (SELECT FROM accounts
             WHERE account IN (payment.account, payment.to_account) AND split_part(product, '.', 1) = 'notice') AS at_notice,
@@ -52,6 +54,18 @@ const ENTRIES: &str = "
         LEFT JOIN payments_out ON payments_out.posting = payment.posting LEFT JOIN payments_in ON payments_in.posting = payment.posting
         LEFT JOIN exchanges ON exchanges.posting = payment.posting
     WHERE entries.account = $1 AND entries.booking_day BETWEEN $2 AND $2 ORDER BY entries.booking_day, entry LIMIT $3";
+/// Selects the same columns for the archived entries `$1` that have left the database. Reversals, returns, exchanges and
+/// the postings of time deposits never leave.
+const DELETED_ENTRIES: &str = "
+    SELECT entry, amount_minor, coalesce(value_day, booking_day) AS value_day, posting, kind, false AS is_reversal,
+        text, details::jsonb, ordering AS account, to_account, NULL AS reason, false AS at_notice,
+        (SELECT name FROM accounts JOIN customers USING (customer) WHERE account = ordering) AS holder,
+        coalesce(creditor, (SELECT name FROM accounts JOIN customers USING (customer) WHERE account = to_account)) AS creditor,
+        creditor_account, debtor, debtor_account, end_to_end_id, NULL AS rates
+    FROM archived_entries($1) AS archived, coalesce(ordering_account, account) AS ordering,
+        jsonb_to_record(coalesce(interbank, '{}')::jsonb)
+            AS parties (creditor text, creditor_account text, debtor text, debtor_account text, end_to_end_id text)
+    WHERE NOT EXISTS (SELECT FROM postings WHERE posting = archived.posting OFFSET 0)";
 
 struct GetStatement {
     account: AccountNumber,
@@ -63,12 +77,19 @@ impl TransactionBody for GetStatement {
     async fn run(&self, tx: &Transaction) -> Result<Statement, Failure> {
         let number = self.account.to_string();
         let limit = ENTRIES_MAX + 1;
+        let rows_max = usize::try_from(limit).unwrap_or_default();
+        let archived =
+            SqlJson(archived_entries(tx, &number, (self.day, 0), self.day, rows_max).await?);
         let calls = [
             BoundStatement::new(CLOSED, &[&self.day]),
             BoundStatement::new(ACCOUNT, &[&number]),
             BoundStatement::new(ENTRIES, &[&number, &self.day, &limit]),
+            BoundStatement::new(DELETED_ENTRIES, &[&archived]),
         ];
-        let [closed, account, entries] = tx.batch(&calls).await?;
+        let [closed, account, mut entries, deleted] = tx.batch(&calls).await?;
+        entries.extend(deleted);
+        entries.sort_by_cached_key(|row| row.try_get::<_, i64>("entry").ok());
+
         let account = account
             .first()
             .ok_or_else(|| account_not_found(self.account))?;

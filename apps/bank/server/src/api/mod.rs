@@ -3,6 +3,7 @@
 mod access;
 mod account_states;
 mod accounts;
+mod archive;
 mod arrears;
 mod balance;
 mod bulk_transfers;

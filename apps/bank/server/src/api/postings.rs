@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::access::Access;
 use super::payments::Accepted;
+use crate::archive::history::require_not_archived;
 use crate::common::input;
 use crate::common::rows::{created_at, currency_of};
 use crate::engine::instruction::Receipt;
@@ -130,7 +131,11 @@ impl TransactionBody for GetPosting {
         let row = tx
             .query_opt(FIND, &[&self.posting, &self.account.to_string()])
             .await?;
-        let row = row.ok_or_else(|| posting_not_found(self.posting))?;
+        let Some(row) = row else {
+            require_not_archived(tx, self.posting).await?;
+            return Err(posting_not_found(self.posting));
+        };
+
         let recall = recalls::latest(tx, self.posting).await?;
         let mut posting =
             Posting::from_row(&row, &tx.query(ENTRIES, &[&self.posting]).await?, recall)?;

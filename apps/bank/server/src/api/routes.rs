@@ -8,10 +8,10 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::state::ApiState;
 use super::{
-    account_states, accounts, arrears, balance, bulk_transfers, business_day, camt053, catalog,
-    credit_lines, customers, exchange, holds, kyc, loans, lost_postings, members, officers, orders,
-    pacs008, pain001, payments, postings, receivables, reports, restores, restores_report,
-    statement, suspense, time_deposits, trial_balance, vouchers, waivers,
+    account_states, accounts, archive, arrears, balance, bulk_transfers, business_day, camt053,
+    catalog, credit_lines, customers, exchange, holds, kyc, loans, lost_postings, members,
+    officers, orders, pacs008, pain001, payments, postings, receivables, reports, restores,
+    restores_report, statement, suspense, time_deposits, trial_balance, vouchers, waivers,
 };
 use crate::api::events::endpoint;
 
@@ -94,6 +94,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(loans::disburse_loan))
         .routes(routes!(loans::get_loan))
         .routes(routes!(loans::get_payoff))
+        .routes(routes!(archive::list_archive_months))
         .routes(routes!(arrears::list_arrears))
         .routes(routes!(waivers::waive_charge))
         .routes(routes!(credit_lines::open_credit_line))
@@ -122,5 +123,6 @@ pub(crate) fn instance_router() -> OpenApiRouter {
         .routes(routes!(reports::report_business_days))
         .routes(routes!(reports::report_trial_balance))
         .routes(routes!(restores_report::report_restores))
+        .routes(routes!(archive::report_archive))
         .routes(routes!(arrears::report_arrears))
 }

@@ -8,12 +8,14 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
+use tokio_postgres::types::Json as SqlJson;
 use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use super::access::Access;
+use crate::archive::history::archived_entries;
 use crate::common::input;
-use crate::ledger::opening_balance::{account_currency, opening_balance};
+use crate::ledger::opening_balance::{account_currency, balance_after};
 use crate::ledger::posting::PostingKind;
 
 /// The number of entries in a page of an account statement if the request sets no limit.
@@ -22,17 +24,17 @@ const PAGE_DEFAULT: u16 = 200;
 /// hundred kilobytes.
 const PAGE_MAX: u16 = 1_000;
 
-/// Sums the entries of the account `$1` on the booking day `$2` up to the entry number `$3`. The sum is part of the
-/// opening balance of a page that starts within a day.
-const BEFORE_CURSOR: &str = "
-    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM account_entries
-    WHERE account = $1 AND booking_day = $2 AND entry <= $3";
-const ENTRIES: &str = "
+/// Selects a page of the entries in the database and of the archived entries `$6`.
+const ENTRIES: &str = "(
     SELECT entry, posting, kind, entries.amount_minor, entries.booking_day, entries.value_day, text, reverses, created_at
     FROM account_entries AS entries JOIN postings USING (posting)
     WHERE entries.account = $1 AND entries.booking_day BETWEEN $2::date AND $3::date
         AND (entries.booking_day > $2::date OR entry > $4)
-    ORDER BY entries.booking_day, entry LIMIT $5";
+    ORDER BY entries.booking_day, entry LIMIT $5
+    ) UNION
+    SELECT entry, posting, kind, amount_minor, booking_day, coalesce(value_day, booking_day), text, reverses, created_at
+    FROM archived_entries($6)
+    ORDER BY booking_day, entry LIMIT $5";
 
 /// The query parameters of an account statement: the booking days that it covers, and the page to return.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -143,26 +145,30 @@ impl TransactionBody for GetStatement {
     async fn run(&self, tx: &Transaction) -> Result<Statement, Failure> {
         let account = self.account.to_string();
         let currency = account_currency(tx, self.account).await?;
-        let skipped = tx
-            .query_opt(BEFORE_CURSOR, &[&account, &self.from, &self.after])
-            .await?;
-        let skipped: i64 = skipped
-            .map(|row| row.try_get("minor"))
-            .transpose()?
-            .unwrap_or_default();
-
-        let opening = opening_balance(tx, self.account, self.from)
-            .await?
-            .checked_add(skipped);
-        let opening = opening.ok_or_else(|| Failure::internal("balance overflow"))?;
+        let opening = balance_after(tx, self.account, self.from, self.after).await?;
 
         // The extra row indicates whether there is a next page.
         let page_size = usize::from(self.limit);
         let limit = i64::from(self.limit) + 1;
+        let archived = archived_entries(
+            tx,
+            &account,
+            (self.from, self.after),
+            self.to,
+            page_size + 1,
+        )
+        .await?;
         let rows = tx
             .query(
                 ENTRIES,
-                &[&account, &self.from, &self.to, &self.after, &limit],
+                &[
+                    &account,
+                    &self.from,
+                    &self.to,
+                    &self.after,
+                    &limit,
+                    &SqlJson(archived),
+                ],
             )
             .await?;
 

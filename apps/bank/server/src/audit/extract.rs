@@ -3,8 +3,9 @@
 //! After a split, an account's history is in the general ledger of the old unit, while its balance may be in the new
 //! unit. The units that are related by splits form a *family*, and are extracted as one ledger.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
+use dujiang_bank_archive::ArchivedEntry;
 use dujiang_bank_auditor::input::{
     Account, AuditInput, BookingEntity, Clearing, Entry, Exchanges, Kind, Product, Receivables,
     ReportedBalance, ReportedLine,
@@ -14,6 +15,7 @@ use dujiang_types::Slot;
 use jiff::civil::Date;
 use serde_json::Value;
 use tokio_postgres::Row;
+use tokio_postgres::types::Json as SqlJson;
 
 use super::agreements::{Class, StoredAgreement, in_force};
 use super::conditions::{self, AccountOpening, Launch};
@@ -22,6 +24,7 @@ use super::queries::{
     exchange, exchange_rate, holidays, kind, line, number, parse_gl_key, rate, risk,
 };
 use super::servicing;
+use crate::archive::file::{ArchiveFile, Query};
 
 /// The number of entries that one transaction reads. A read of this size stays well within the transaction timeout.
 const PAGE: i64 = 50_000;
@@ -129,12 +132,41 @@ impl AuditExtract {
                 page.after = last.try_get("entry")?;
             }
 
+            whole.add_archived(unit, first).await?;
             for entry in &mut whole.input.entries[first..] {
                 entry.number = family_number(entry.number, index, family);
             }
         }
 
         Ok(whole)
+    }
+
+    /// Adds the entries that only the unit's archive has. The unit's other entries begin at the index `first`. They are
+    /// read before the archive, so that an entry that is deleted meanwhile is not missed.
+    async fn add_archived(&mut self, unit: &UnitContext, first: usize) -> Result<(), Failure> {
+        let files = ArchiveFile::list(unit).await?;
+        let last_month = files.last().map(|file| file.month);
+        let stored: HashSet<u64> = self.input.entries[first..]
+            .iter()
+            .filter(|entry| Some(entry.booked_on) <= last_month)
+            .map(|entry| entry.number)
+            .collect();
+
+        for file in files {
+            let (_, rows) = file.read(unit.unit().files()).await?;
+            let deleted: Vec<_> = rows
+                .into_iter()
+                .flat_map(ArchivedEntry::with_contra)
+                .filter(|row| !stored.contains(&row.entry.unsigned_abs()))
+                .collect();
+            self.add(
+                &unit
+                    .read(&Query(queries::DELETED_ENTRIES, &[&SqlJson(deleted)]))
+                    .await?,
+            )?;
+        }
+
+        Ok(())
     }
 
     /// Combines this audit extract with the extract of another unit that is related to it by a split, adding that

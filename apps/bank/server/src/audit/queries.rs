@@ -156,6 +156,14 @@ pub const AUDIT_ENTRIES_QUERY: &str =
         ), 9223372036854775807) AS through,
         entries_between(previous + 1, through) AS entries
     WHERE booking_day <= $1::date ORDER BY entry LIMIT $3");
+/// Selects the same columns for the archived entries `$1`. Reversals, returns and replayed postings never leave the
+/// database.
+pub(super) const DELETED_ENTRIES: &str = "
+    SELECT entry, posting::text, coalesce(ordering_account, account) AS ordered_for, account, kind, amount_minor, currency,
+        booking_day, coalesce(value_day, booking_day) AS value_day, gl, NULL AS gives_back,
+        CASE kind WHEN 'payment_out' THEN posting::text WHEN 'payment_settled' THEN peer_posting::text
+            WHEN 'payment_in' THEN interbank::jsonb ->> 'transaction_id' END AS payment
+    FROM archived_entries($1) WHERE entry > (SELECT inherited_through())";
 
 pub(super) fn currency(row: &Row) -> Result<Currency, Failure> {
     let code: &str = row.try_get("currency")?;

@@ -48,7 +48,7 @@ impl Args {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
+pub(super) enum Format {
     /// Human-readable text.
     #[default]
     Text,

@@ -1,5 +1,6 @@
 //! Maintenance subcommands of the executable.
 
+pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod convert;
 pub(crate) mod journal;

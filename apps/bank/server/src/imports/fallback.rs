@@ -21,6 +21,7 @@ use super::accounts::END_CONTRACTS;
 use super::position::{MIGRATION, Position, StoredAccount, post};
 use super::record::{decimal, fields};
 use super::{general_ledger, kyc};
+use crate::archive::history::ArchivedHistory;
 use crate::common::business_day::open_day;
 use crate::common::rows::currency_of;
 
@@ -49,6 +50,7 @@ const BLOCKERS: &str = "
             WHERE customers.state IN ('suspended', 'ended')
                 AND EXISTS (SELECT FROM journal WHERE kind = 'customer' AND object = customer AND action = 'customer_step')
         UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
+        UNION ALL SELECT 'postings were archived', account FROM archived_balances
         UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
         UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state JOIN accounts USING (account)
@@ -110,6 +112,11 @@ pub(crate) async fn export(
     after: &str,
 ) -> Result<ExportPage, Failure> {
     let accounts = page(tx, import, after).await?;
+    if !ArchivedHistory::of_all(tx, &accounts).await?.is_empty() {
+        let detail = "postings of the import have moved to the archive; read them with `dujiang-bank archive export`";
+        return Err(Failure::rejected(dujiang_sdk::Code::Rejected, detail));
+    }
+
     let mut records = Vec::new();
     for row in tx.query(ENTRIES, &[&accounts]).await? {
         let posting: Uuid = row.try_get("posting")?;

@@ -9,6 +9,7 @@ use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, Unit};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::archive::history::require_not_archived;
 use crate::engine::decide::REAPPLIED_TEXT;
 use crate::engine::instruction::{InstructionKind, PostingInstruction};
 use crate::engine::keys::UsedKeys;
@@ -84,6 +85,6 @@ impl LostPosting {
             return Err(Failure::rejected(Code::AlreadyExists, detail));
         }
 
-        Ok(())
+        require_not_archived(tx, self.posting).await
     }
 }

@@ -147,6 +147,8 @@ impl Scope {
                 "GET",
                 "accounts/{account}/trial-balance"
                 | "accounts/{account}/business-day"
+                | "accounts/{account}/archive"
+                | "reports/archive"
                 | "reports/business-days"
                 | "reports/trial-balance"
                 | "reports/restores"

@@ -22,6 +22,8 @@ use super::loans::{interest, interest_parts};
 use super::posting::{account_refs, post_end_of_day};
 use super::slice::{Bounds, SliceProgress, bounds_of};
 use super::{overdrafts, time_deposits};
+use crate::archive::file::cause_of;
+use crate::archive::history::ArchivedHistory;
 use crate::catalog::products::Catalog;
 use crate::common::chart::{accounting_rules, booking_entity, product_class};
 use crate::common::errors::{concurrent_update, internal_error};
@@ -90,7 +92,7 @@ const DATE_OVERDRAFT: &str = "
 /// Selects the entries from which the interest of the accounts `$1` is recomputed. An account's own interest and tax
 /// are excluded, but the credits that cover a shortfall are included.
 const MOVEMENTS: &str = "
-    SELECT entries.account, entries.value_day, entries.amount_minor
+    SELECT entry, entries.account, entries.value_day, entries.amount_minor
     FROM account_entries AS entries JOIN postings USING (posting)
     WHERE entries.account = ANY($1) AND entries.booking_day <= $2::date
         AND NOT (postings.account = entries.account AND kind IN ('interest', 'interest_tax'))
@@ -488,25 +490,47 @@ async fn movements(
         .iter()
         .map(|(index, _)| rows[*index].account_ref.account.to_string())
         .collect();
-    let mut all: HashMap<String, Vec<Movement>> = HashMap::new();
+    let mut all: HashMap<String, BTreeMap<i64, Movement>> = HashMap::new();
     for row in tx.query(MOVEMENTS, &[&accounts, &day]).await? {
         let movement = Movement {
             value_date: row.try_get("value_day")?,
             minor: row.try_get("amount_minor")?,
         };
 
-        // Later value dates are not part of the day's balance.
-        if movement.value_date <= day {
-            all.entry(row.try_get("account")?)
-                .or_default()
-                .push(movement);
+        let of_account = all.entry(row.try_get("account")?).or_default();
+        of_account.insert(row.try_get("entry")?, movement);
+    }
+
+    // The archive is read second, so an entry that is deleted meanwhile is read twice, and never missed.
+    for history in ArchivedHistory::of_all(tx, &accounts).await? {
+        let archived = history.entries(tx, (Date::MIN, 0), day, usize::MAX).await;
+        // A rejection would be stored as the final outcome of an account's closure.
+        let archived = archived.map_err(|failure| match failure {
+            Failure::Rejected(_) => Failure::internal(cause_of(&failure)),
+            other => other,
+        })?;
+
+        let of_account = all.entry(history.account).or_default();
+        for entry in archived {
+            let is_interest = matches!(entry.kind.as_str(), "interest" | "interest_tax");
+            if !is_interest || entry.ordered_for() != entry.account {
+                let movement = Movement {
+                    value_date: entry.value_date(),
+                    minor: entry.amount_minor,
+                };
+                of_account.insert(entry.entry, movement);
+            }
         }
     }
 
-    Ok(accounts
-        .iter()
-        .map(|account| all.remove(account).unwrap_or_default())
-        .collect())
+    // Later value dates are not part of the day's balance.
+    let lists = accounts.iter().map(|account| {
+        let movements = all.remove(account).unwrap_or_default().into_values();
+        movements
+            .filter(|movement| movement.value_date <= day)
+            .collect()
+    });
+    Ok(lists.collect())
 }
 
 /// Decodes an account's interest accrual state from a database row; `None` if the account has none yet. The overdraft's

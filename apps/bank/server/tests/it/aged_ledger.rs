@@ -270,7 +270,7 @@ async fn latest_entries_match_a_sort_when_days_overlap() {
     let differences = "
         SELECT count(*)
         FROM generate_series(1, 49) AS below, generate_series(1, 12) AS size, (SELECT DISTINCT booking_day AS day FROM entries) AS days
-        WHERE ARRAY(SELECT entry FROM latest_entries('1', day, below, size))
+        WHERE ARRAY(SELECT entry FROM latest_stored_entries('1', day, below, size))
             <> ARRAY(SELECT entry FROM entries WHERE booking_day <= day AND entry < below ORDER BY entry DESC LIMIT size)";
     admin.batch_execute("SET jit = off").await.unwrap();
     assert_eq!(

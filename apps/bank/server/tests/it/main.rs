@@ -5,6 +5,7 @@
 mod access;
 mod aged_ledger;
 mod api;
+mod archive;
 mod batching;
 mod catalog;
 mod clearing;

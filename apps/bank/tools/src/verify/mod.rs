@@ -3,6 +3,7 @@
 //! The checker uses its own queries and none of the bank's posting code. It first waits for cross-unit messages and
 //! interbank responses, because only then does every transfer have both legs.
 
+mod archive;
 mod clearing;
 mod cross_unit;
 mod discrepancies;
@@ -82,7 +83,8 @@ pub async fn verify(
             primary.unit, primary.dc
         ));
 
-        let ledger = snapshot::read(primary).await?;
+        let mut ledger = snapshot::read(primary).await?;
+        archive::add_deleted_postings(primary, &mut ledger).await?;
         units.insert(
             primary.unit.clone(),
             ledger.report(primary.dc.clone(), primary.epoch),

@@ -177,7 +177,7 @@ impl Entry {
 }
 
 impl Posting {
-    fn attach(&mut self, mut entry: Entry) {
+    pub(super) fn attach(&mut self, mut entry: Entry) {
         let is_diverted = match entry.account.as_str() {
             UNRECONCILED => self.kind != "correction",
             SUSPENSE => matches!(self.kind.as_str(), "transit_return" | "payment_return"),

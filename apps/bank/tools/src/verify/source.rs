@@ -117,6 +117,7 @@ pub(crate) struct Primary {
     pub(crate) dc: DcId,
     pub(crate) epoch: u64,
     pub(crate) client: Client,
+    pub(super) server: Server,
 }
 
 impl Primary {
@@ -290,6 +291,7 @@ pub(crate) async fn primaries(
                         dc,
                         epoch,
                         client,
+                        server: server.clone(),
                     };
 
                     let (newest, other) = match best.take() {

@@ -28,9 +28,7 @@ pub(crate) struct Metrics {
     closing: Family<UnitLabels, Gauge>,
     accounts: Family<StepLabels, Counter>,
     failures: Family<UnitLabels, Counter>,
-    /// 1 for each unit whose last attempt at end-of-day processing failed, and otherwise 0. The platform's alert
-    /// `BackgroundJobFailing` reads this gauge, and the alert `RecordsSetAside` reads `set_aside`.
-    failing: Family<UnitLabels, Gauge>,
+    /// The platform's alert `RecordsSetAside` reads this gauge.
     set_aside: Family<UnitLabels, Gauge>,
 }
 
@@ -52,24 +50,10 @@ impl Metrics {
             self.failures.clone(),
         );
         registry.register(
-            "job_failing",
-            "1 while the last attempt of end-of-day processing has failed",
-            self.failing.clone(),
-        );
-        registry.register(
             "records_set_aside",
             "Accounts that end-of-day processing skips",
             self.set_aside.clone(),
         );
-    }
-
-    pub(crate) fn set_failing(&self, unit: &UnitId, is_failing: bool) {
-        let labels = UnitLabels {
-            unit: unit.to_string(),
-        };
-        self.failing
-            .get_or_create(&labels)
-            .set(i64::from(is_failing));
     }
 
     pub(crate) fn set_accounts_aside(&self, unit: &UnitId, accounts: i64) {
@@ -124,11 +108,7 @@ pub(crate) struct UnitGauges<'a> {
 
 impl Drop for UnitGauges<'_> {
     fn drop(&mut self) {
-        for gauges in [
-            &self.metrics.closing,
-            &self.metrics.failing,
-            &self.metrics.set_aside,
-        ] {
+        for gauges in [&self.metrics.closing, &self.metrics.set_aside] {
             gauges.remove(&self.labels);
         }
     }

@@ -23,6 +23,7 @@ use crate::catalog::products::ReadCatalog;
 use crate::common::business_day;
 use crate::common::clock::now_in_china;
 use crate::common::errors::internal_error;
+use crate::jobs::failing::FailingJobs;
 use crate::operations::closing_hold::IsClosingHeld;
 use crate::operations::cut_off::{CutOff, is_due};
 
@@ -41,12 +42,18 @@ const BOUNDS: &str = "
     WHERE schemaname = current_schema() AND tablename = 'accounts' AND attname = 'account'";
 
 /// Runs end-of-day processing for one unit until the future is dropped. Without a `cut_off` time, cut-offs are manual.
-pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metrics) {
+pub(crate) async fn run(
+    unit: UnitContext,
+    cut_off: Option<Time>,
+    metrics: &Metrics,
+    failing_jobs: &FailingJobs,
+) {
+    let failing = failing_jobs.track(unit.unit().name(), "end-of-day");
     let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     let _gauges = metrics.track(unit.unit().name());
     loop {
         let outcome = step(&unit, cut_off, metrics).await;
-        metrics.set_failing(unit.unit().name(), outcome.is_err());
+        failing.set(outcome.is_err());
         let pause = match outcome {
             Ok(true) => {
                 poll.after(true);

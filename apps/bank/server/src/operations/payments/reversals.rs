@@ -6,6 +6,7 @@ use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, Unit};
 use uuid::Uuid;
 
 use super::recalls;
+use crate::archive::history::require_not_archived;
 use crate::common::errors::forbidden;
 use crate::common::input;
 use crate::common::rows::parse_account_number;
@@ -69,9 +70,10 @@ pub(crate) struct ReversePosting<'a> {
 impl TransactionBody for ReversePosting<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let original = Original::lock(tx, self.posting)
-            .await?
-            .ok_or_else(|| posting_not_found(self.posting))?;
+        let Some(original) = Original::lock(tx, self.posting).await? else {
+            require_not_archived(tx, self.posting).await?;
+            return Err(posting_not_found(self.posting));
+        };
         let (payer, payee) = match self.method(&original)? {
             Method::Local { payer, payee } => (payer, payee),
             Method::Recall { payer, payee } => {

@@ -28,6 +28,8 @@ pub(crate) struct Bank {
     pub(crate) clearing: bool,
     /// Whether opening an account requires KYC.
     pub(crate) require_kyc: bool,
+    /// Whether old months move to the archive.
+    pub(crate) archives: bool,
     child: Option<Child>,
 }
 
@@ -45,6 +47,7 @@ impl Bank {
             first_day: None,
             clearing: false,
             require_kyc: false,
+            archives: false,
             child: None,
         };
 
@@ -101,6 +104,7 @@ impl Bank {
             .args(self.first_day.iter().flat_map(|day| ["--first-day", day]))
             .args(self.clearing.then_some(CLEARING_ARGS).into_iter().flatten())
             .args(self.require_kyc.then_some("--require-kyc"))
+            .args(self.archives.then_some("--archive-after-days=125"))
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
@@ -132,7 +136,7 @@ impl Bank {
     }
 
     /// Builds a command with the units, secret and identity arguments.
-    fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang-bank"));
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
         command.args(args).arg("--units").arg(&self.units);

@@ -1,6 +1,7 @@
 //! Shared test fixture and HTTP helpers.
 
 pub(crate) mod bank;
+pub(crate) mod files;
 pub(crate) mod gateway;
 pub(crate) mod invariants;
 pub(crate) mod restore;
