@@ -2,6 +2,7 @@
 //! step uses the same transitions and journal records as a manual request.
 
 use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::day::SliceExtent;
 use dujiang_bank_domain::parties::party::DOCUMENT_GRACE_DAYS;
 use dujiang_bank_domain::parties::state::{DORMANT_AFTER_DAYS, LifecycleTransition};
 use dujiang_sdk::{Failure, Transaction, TransactionBody};
@@ -19,6 +20,11 @@ use crate::tasks::task::Task;
 /// The maximum number of accounts in one slice of the dormancy step. The slice is small because each account needs its
 /// own statements.
 const ACCOUNTS: usize = 64;
+/// The number of accounts that a slice examines, as a multiple of its size. Most accounts are no candidates, so a limit
+/// on the candidates alone would let one statement read millions of accounts.
+const EXAMINED_FACTOR: usize = 4;
+/// Selects the `$3`th account of a range, unless the range ends before.
+const HORIZON: &str = "SELECT account FROM accounts WHERE account > $1 AND account < $2 ORDER BY account OFFSET $3::bigint - 1 LIMIT 1";
 /// Selects the accounts that may have become dormant, and the accounts of customers whose KYC grace period has ended.
 ///
 /// The state transition checks a dormancy candidate again against its entries. An account can match both conditions; if
@@ -27,6 +33,7 @@ const ACCOUNTS: usize = 64;
 const CANDIDATES: &str = "
     (SELECT account, NULL::text AS customer FROM deposit_state JOIN accounts USING (account)
         WHERE account > $1 AND account <= $2 AND last_activity_on <= $3::date - $4::integer AND state = 'active'
+            AND accounts.account > $1 AND accounts.account <= $2
             AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'dormancy')
         ORDER BY account LIMIT $6)
     UNION ALL
@@ -61,17 +68,27 @@ pub(super) async fn candidates(
     .await
 }
 
-/// Marks the inactive accounts of the next slice within `bounds` as dormant, and suspends the customers whose KYC grace
+/// Marks the inactive accounts of the next slice of a range as dormant, and suspends the customers whose KYC grace
 /// period has ended.
 pub(crate) async fn process_slice(
     tx: &Transaction,
     day: Date,
-    bounds: &Bounds,
+    (after, through): &Bounds,
     size: usize,
 ) -> Result<SliceProgress, Failure> {
     record_expired(tx, day).await?;
+
+    let examined = i64::try_from(size * EXAMINED_FACTOR).unwrap_or(i64::MAX);
+    let horizon = match tx.query_opt(HORIZON, &[after, through, &examined]).await? {
+        Some(row) => Some(parse_account_number(row.try_get(0)?)?),
+        None => None,
+    };
+    let bounds = (
+        after.clone(),
+        horizon.map_or_else(|| through.clone(), String::from),
+    );
     let max_rows = size.min(ACCOUNTS);
-    let found = candidates(tx, day, bounds, max_rows).await?;
+    let found = candidates(tx, day, &bounds, max_rows).await?;
 
     let mut accounts = Vec::new();
     let mut idle = Vec::new();
@@ -97,7 +114,12 @@ pub(crate) async fn process_slice(
         mark_dormant(tx, *account).await?;
     }
 
-    Ok(SliceProgress::of(&accounts, max_rows, |account| *account))
+    let mut progress = SliceProgress::of(&accounts, max_rows, |account| *account);
+    if let Some(account) = progress.through().or(horizon) {
+        progress.reached = SliceExtent::Account(account);
+    }
+
+    Ok(progress)
 }
 
 async fn mark_dormant(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {

@@ -1,5 +1,7 @@
 //! Tests of account dormancy after a year of inactivity.
 
+use dujiang_bank_domain::AccountNumber;
+use dujiang_types::Slot;
 use jiff::ToSpan;
 use jiff::civil::date;
 use serde_json::json;
@@ -36,6 +38,14 @@ async fn dormancy_and_reactivation() {
         .await;
     cut_off(&world, first).await;
     await_closed(&world, first).await;
+
+    // The step must continue after a slice that has examined its maximum of accounts, and has found no candidate.
+    let number = |serial| AccountNumber::new(Slot::new(0).unwrap(), serial).unwrap();
+    let earlier: Vec<String> = (100..18_000).map(number).map(String::from).collect();
+    assert!(earlier.last().unwrap() < empty, "{empty}");
+    let insert = "INSERT INTO accounts (account, customer, currency, limit_minor, state)
+        SELECT unnest($1::text[]), min(customer), 'CNY', 0, 'closed' FROM customers";
+    admin.execute(insert, &[&earlier]).await.unwrap();
 
     // Skip the intervening days.
     let mut day = first + 364.days();
