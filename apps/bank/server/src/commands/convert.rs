@@ -93,7 +93,7 @@ async fn convert_batch(unit: &UnitContext) -> Result<ConvertedBatch, Failure> {
     for _ in 0..RETRIES_MAX {
         match unit.write(&BATCH).await {
             Err(Failure::NotExecuted { .. } | Failure::Unknown { .. }) => {
-                tokio::time::sleep(RETRY_PAUSE).await
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
             result => return result,
         }

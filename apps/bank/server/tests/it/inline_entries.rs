@@ -154,6 +154,37 @@ async fn indexed_reads_match_a_scan_of_both_formats() {
     }
 }
 
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn new_unit_of_a_split_keeps_the_inline_credits_of_its_payees() {
+    let world = World::new(1).await;
+    let payer = world.account(0, 100, 0).await;
+    let payee = world.account(0, 0, 0).await;
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &payer, &payee, 30)
+            .await
+            .status,
+        201
+    );
+
+    let admin = world.units[0].postgres.admin().await;
+    let slot = &payee[..5];
+    let prepare = format!(
+        "BEGIN; SET LOCAL session_replication_role = replica;
+        SELECT prepare_split(kept, '{{[0,16384)}}' - kept, true) FROM CAST('{{[{slot},{slot}]}}' AS int4multirange) AS kept"
+    );
+    admin.batch_execute(&prepare).await.unwrap();
+    while number(&admin, "SELECT clean_up_split()::int::bigint").await == 1 {}
+
+    let kept = lines(
+        &admin,
+        "SELECT account || ' ' || amount_minor FROM entries ORDER BY entry",
+    )
+    .await;
+    assert_eq!(kept, [format!("{payer} -30"), format!("{payee} 30")]);
+}
+
 /// SQL that inserts an inline transfer of 5 from an account with 100 to an empty account, with `changes` to its columns.
 fn transfer_sql(payer: &str, payee: &str, changes: &Value) -> String {
     let row = json!({"kind": "transfer", "state": "completed", "account": payer, "to_account": payee, "amount_minor": 5,
@@ -276,7 +307,6 @@ async fn pay_in_bulk(world: &World, accounts: &[Vec<String>], count: usize) {
 
 #[tokio::test]
 #[ignore = "full: seeds two units, and makes 12,000 transfers"]
-#[expect(clippy::print_stdout, reason = "the sizes are a measurement")]
 async fn payment_stays_within_its_storage_budget() {
     const PAYMENTS: u16 = 12_000;
     const LEDGER_BYTES_MAX: i64 = 850;
