@@ -113,8 +113,10 @@ spec:
       UNION ALL
       SELECT format('the balance of %s differs from its entries', account) FROM public.accounts
       LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
-      LEFT JOIN public.archived_balances AS archived USING (account)
-      WHERE balance_minor <> coalesce(sum, 0) + coalesce(archived.amount_minor, 0)
+      WHERE balance_minor <> coalesce(sum, 0) AND to_regclass('public.wrong_balances') IS NULL
+      UNION ALL  -- This view includes archived entries. It is named only in strings, because a backup of version 0.1 lacks it.
+      SELECT unnest(xpath('//problem/text()', query_to_xml('TABLE public.wrong_balances LIMIT 1000', false, false, '')))::text
+      WHERE to_regclass('public.wrong_balances') IS NOT NULL
     split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
     token:
       scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:verify, holds:write, business-day:write, ledger:read]

@@ -47,7 +47,10 @@ pub fn encode(rows: &[ArchivedEntry]) -> Result<Vec<u8>, FormatError> {
     for name in DICTIONARY_COLUMNS {
         properties = properties.set_column_dictionary_enabled(name.into(), true);
     }
-    for name in ["entry", "created_at"] {
+    for name in ["posting", "peer_posting", "idempotency_key", "details"] {
+        properties = properties.set_column_encoding(name.into(), Encoding::DELTA_BYTE_ARRAY);
+    }
+    for name in ["entry", "created_at", "amount_minor", "balance_minor"] {
         properties = properties.set_column_encoding(name.into(), Encoding::DELTA_BINARY_PACKED);
     }
 
@@ -202,7 +205,7 @@ mod tests {
             encode(&rows).unwrap().len() / 2_048
         });
         assert!(
-            sizes[0] <= 108 && sizes[1] <= 123,
+            sizes[0] <= 100 && sizes[1] <= 114,
             "bytes per transfer: {sizes:?}"
         );
     }

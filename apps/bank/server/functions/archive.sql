@@ -35,6 +35,14 @@ BEGIN
 END
 $$;
 
+-- The accounts whose balance is not the sum of their deleted and remaining entries, for the hook `restore_check`.
+CREATE OR REPLACE VIEW wrong_balances AS
+SELECT format('the balance of %s differs from its entries', account) AS problem
+FROM accounts
+LEFT JOIN (SELECT account, sum(amount_minor) FROM account_entries GROUP BY account) AS stored USING (account)
+LEFT JOIN archived_balances AS archived USING (account)
+WHERE balance_minor <> coalesce(stored.sum, 0) + coalesce(archived.amount_minor, 0);
+
 -- Begins the next month if it ended at least `keep_days` days ago. An account that is set aside still needs the days
 -- before its first skipped day.
 CREATE OR REPLACE FUNCTION begin_archive_month(keep_days integer)
@@ -183,7 +191,7 @@ BEGIN
         END::text,
         legs.entry <= inherited
     FROM legs
-    CROSS JOIN LATERAL (SELECT * FROM postings WHERE posting = legs.posting OFFSET 0) AS posted
+    CROSS JOIN LATERAL (SELECT * FROM detailed_postings WHERE posting = legs.posting OFFSET 0) AS posted
     LEFT JOIN entries_between(contra_entry, contra_entry) AS contra ON true
     ORDER BY legs.account, legs.booking_day, legs.entry;
 END
@@ -278,6 +286,9 @@ LANGUAGE sql STABLE AS $$
             THEN 'the files are being checked'
         WHEN EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN 'the unit is being split'
         WHEN EXISTS (SELECT FROM imports WHERE state IN ('draining', 'sealed')) THEN 'an import is being handed back'
+        -- Each attempt at such a file repeats the keys of its executed transfers.
+        WHEN EXISTS (SELECT FROM scheduled_files WHERE due <= of_month.closed_at::date + 1)
+            THEN 'a scheduled payment file is overdue'
         WHEN EXISTS (SELECT FROM discrepancy_list) THEN 'the unit has open discrepancies'
     END
 $$;
@@ -347,7 +358,7 @@ BEGIN
         )
     FROM unnest(doomed) AS posted,
         coalesce(peer_posting, posting) AS transfer,
-        transfer_parties(kind, account, to_account, details) AS parties
+        transfer_parties(kind, account, to_account, payment_details(posted)) AS parties
     WHERE kind IN ('transfer_in', 'transfer_out') AND EXISTS (SELECT FROM accounts WHERE account = posted.account)
     GROUP BY 1
     ON CONFLICT (bucket) DO UPDATE SET total = known.total + excluded.total;
@@ -364,7 +375,8 @@ BEGIN
     PERFORM set_config('bank.is_archiving', 'off', true);
 
     UPDATE archive_months
-    SET state = 'deleting', deleted_postings = deleted_postings + cardinality(ids)
+    SET state = 'deleting', deleted_postings = deleted_postings + cardinality(ids),
+        last_deletion_at = clock_timestamp()
     WHERE last_day = of_month;
 END
 $$;

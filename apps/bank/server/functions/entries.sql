@@ -46,6 +46,28 @@ LANGUAGE sql IMMUTABLE AS $$
     END
 $$;
 
+-- A posting's complete `details`. An inline transfer from another unit keeps its payer in columns, which take half as
+-- much space as JSON.
+CREATE OR REPLACE FUNCTION payment_details(posted postings)
+RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT CASE
+        WHEN posted.payer_account IS NULL THEN posted.details
+        ELSE coalesce(posted.details, '{}') || jsonb_strip_nulls(jsonb_build_object(
+            'debtor_account', lpad(posted.payer_account::text, 18, '0'),
+            'debtor', posted.payer_name,
+            'request_key', posted.payer_key
+        ))
+    END
+$$;
+
+-- The postings, whatever their format: with complete `details`, and without the columns of inline entries.
+CREATE OR REPLACE VIEW detailed_postings AS
+SELECT
+    posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key, peer_posting, reverses,
+    reason, payment_details(postings) AS details, booking_day, value_day, first_entry, last_entry, created_at
+FROM postings;
+
 -- Each place that can hold an entry. Only a row with `is_present` is an entry. `indexed_number` is the entry's number,
 -- or one less. No branch has a WHERE clause, because the planner could then not merge the branches in index order.
 CREATE OR REPLACE VIEW entry_sources AS
@@ -72,7 +94,10 @@ SELECT
     CASE WHEN credits_own_account(kind) THEN first_entry ELSE last_entry END, posting, booking_day,
     contra_account(kind, to_account), CASE WHEN credits_own_account(kind) THEN -amount_minor ELSE amount_minor END,
     currency, NULL::bigint, value_day, NULL::text COLLATE "C",
-    CASE contra_account(kind, to_account) WHEN 'in_transit' THEN '0000/0000/300101' ELSE contra_gl END,
+    CASE contra_account(kind, to_account)
+        WHEN 'in_transit' THEN '0000/0000/300101'
+        ELSE contra_gl
+    END,
     first_entry, account_balance IS NOT NULL AND payee_balance IS NULL, true
 FROM postings;
 
@@ -162,14 +187,6 @@ LANGUAGE sql STABLE AS $$
     ORDER BY entry DESC LIMIT page_size
 $$;
 
--- A posting as JSON, without its inline entries. Their balances are not valid in another history, and one balance
--- belongs to the payee.
-CREATE OR REPLACE FUNCTION without_entries(posting jsonb)
-RETURNS jsonb
-LANGUAGE sql IMMUTABLE AS $$
-    SELECT posting - '{account_balance,payee_balance,account_gl,contra_gl}'::text[]
-$$;
-
 -- Enables inline entries, and converts the plain payments among the next `batch_size` postings. The conversion is
 -- finished when fewer postings are `examined`. The batch fails unless every entry reads exactly as before.
 CREATE OR REPLACE FUNCTION convert_postings(batch_size integer, OUT examined integer, OUT converted integer)
@@ -199,14 +216,22 @@ BEGIN
         SET account_balance = plain.own_balance,
             payee_balance = plain.other_balance,
             account_gl = plain.own_gl,
-            contra_gl = plain.other_gl
+            contra_gl = plain.other_gl,
+            payer_account = CASE WHEN has_payer THEN (details ->> 'debtor_account')::bigint END,
+            payer_name = CASE WHEN has_payer THEN details ->> 'debtor' END,
+            payer_key = CASE WHEN has_payer THEN details ->> 'request_key' END,
+            details = CASE
+                WHEN has_payer THEN nullif(details - '{debtor_account,debtor,request_key}'::text[], '{}')
+                ELSE details
+            END
         FROM (
             SELECT
                 payment.posting,
                 own.balance_after AS own_balance,
                 other.balance_after AS other_balance,
                 own.default_gl AS own_gl,
-                CASE WHEN other.account <> 'in_transit' THEN other.default_gl END AS other_gl
+                CASE WHEN other.account <> 'in_transit' THEN other.default_gl END AS other_gl,
+                details ->> 'debtor_account' ~ '^[0-9]{18}$' AS has_payer
             FROM postings AS payment,
                 CAST(credits_own_account(kind) AS integer) AS own_place,
                 LATERAL (SELECT * FROM entry_rows WHERE entry = first_entry + own_place OFFSET 0) AS own,

@@ -59,6 +59,10 @@ BEGIN
         RAISE EXCEPTION 'the cleanup of a split has not finished';
     END IF;
 
+    IF EXISTS (SELECT FROM restore_facts JOIN journal_id ON kind = 'deleted_before_split' AND key = family) THEN
+        RAISE EXCEPTION 'postings were archived between that time and a split; restore all units of that split';
+    END IF;
+
     -- Facts are selected by time. The selection has missed facts if a clock was set back, or was behind on a host that
     -- took over.
     SELECT relation
@@ -247,7 +251,7 @@ BEGIN
             )
         );
 
-    -- The keys of postings and holds never expire, and neither do their tombstones.
+    -- The key of a posting or a hold lasts as long as its row, so the tombstone never expires.
     INSERT INTO dujiang_idempotency (key, request_hash, status, body, created_at)
     SELECT DISTINCT record ->> 'idempotency_key', ''::bytea, 409, operation, timestamptz 'infinity'
     FROM discarded_records

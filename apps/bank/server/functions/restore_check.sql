@@ -41,7 +41,7 @@ LANGUAGE sql STABLE AS $$
             first_entry,
             last_entry,
             account AS holder,
-            transfer_parties(kind, account, to_account, details) AS parties
+            transfer_parties(kind, account, to_account, payment_details(postings)) AS parties
         FROM postings
         WHERE kind IN ('transfer_out', 'transfer_in', 'reversal')
             AND coalesce(account_slot(account) <@ own_slots, first_entry > (SELECT inherited_through()))
@@ -71,7 +71,7 @@ LANGUAGE sql STABLE AS $$
         (
             -- Null unless the payee was debited, or the payer refunded.
             SELECT named
-            FROM postings, transfer_parties(kind, account, to_account, details) AS named
+            FROM postings, transfer_parties(kind, account, to_account, payment_details(postings)) AS named
             WHERE posting = own.reverses
                 AND holder = split_part(named, ' ', CASE WHEN leg.amount_minor > 0 THEN 2 ELSE 1 END)
         ),
@@ -85,7 +85,7 @@ LANGUAGE sql STABLE AS $$
         0,
         amount_minor,
         currency,
-        transfer_parties(kind, account, to_account, details),
+        transfer_parties(kind, account, to_account, payment_details(postings)),
         recalls.created_at
     FROM recalls
     JOIN postings USING (posting)

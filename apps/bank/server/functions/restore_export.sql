@@ -11,13 +11,24 @@ SELECT number, account
 FROM legacy_numbers
 WHERE import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('loading', 'held', 'discarded'));
 
+-- The payment details in a credit message, apart from the request's key. CreditMessage::positional() in
+-- src/engine/instruction.rs describes the form as an array.
+CREATE OR REPLACE FUNCTION credit_details(message jsonb)
+RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT CASE jsonb_typeof(message)
+        WHEN 'array' THEN jsonb_strip_nulls(jsonb_build_object('debtor', message -> 3 -> 1))
+        ELSE (message -> 'details') - 'request_key'
+    END
+$$;
+
 -- From a unit that serves after the restore: that unit's side of transfers and recalls, in the form of the postings
 -- that the restored unit must have.
 CREATE OR REPLACE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_slots int4multirange)
 RETURNS TABLE (kind text, key text, body jsonb)
 LANGUAGE sql STABLE AS $$
     -- The old unit of a split keeps outdated postings of the other's accounts.
-    WITH own AS NOT MATERIALIZED (SELECT * FROM postings WHERE account_slot(account) <@ own_slots)
+    WITH own AS NOT MATERIALIZED (SELECT * FROM detailed_postings WHERE account_slot(account) <@ own_slots)
     SELECT
         'transfer_out',
         peer_posting::text,
@@ -51,7 +62,7 @@ LANGUAGE sql STABLE AS $$
             'created_at', own.created_at,
             'peer_posting', posting,
             'account', to_account,
-            'details', (coalesce(history.body::jsonb -> 'details', details, '{}') - 'creditor')
+            'details', (coalesce(credit_details(history.body::jsonb), details, '{}') - 'creditor')
                 || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key)
         )
     FROM own
@@ -99,7 +110,7 @@ DECLARE
     -- A posting has the time at which its transaction began.
     earlier CONSTANT timestamptz := (
         SELECT coalesce(max(own.created_at) - interval '1 minute', '-infinity')
-        FROM postings AS own
+        FROM detailed_postings AS own
         LEFT JOIN outbox.history ON id = posting
         WHERE own.created_at < since
             AND account_slot(account) <@ own_slots
@@ -181,7 +192,7 @@ LANGUAGE sql STABLE AS $$
     -- End of day computes its postings again, and a correction is repeated from its discrepancy.
     WITH recent AS MATERIALIZED (
         SELECT *
-        FROM postings
+        FROM detailed_postings
         WHERE created_at >= since
             AND coalesce(account_slot(account) <@ slots, true)
             AND kind NOT IN (
@@ -192,7 +203,7 @@ LANGUAGE sql STABLE AS $$
     SELECT
         'posting',
         posting::text,
-        without_entries(to_jsonb(recent)) || CASE
+        to_jsonb(recent) || CASE
             WHEN state = 'sent'
                 THEN jsonb_build_object(
                     'state', CASE WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END
@@ -229,7 +240,7 @@ LANGUAGE sql STABLE AS $$
     SELECT
         'posting',
         arrival::text,
-        without_entries(to_jsonb(recent)) || jsonb_build_object(
+        to_jsonb(recent) || jsonb_build_object(
             'posting', arrival,
             'kind', 'transfer_in',
             'account', 'bank',
@@ -390,6 +401,15 @@ BEGIN
         RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);
         RETURN QUERY SELECT * FROM export_earlier_transfers(since, slots, own_slots) WHERE is_promotion;
         RETURN QUERY SELECT * FROM export_shared_data(since, slots);
+
+        -- A split leaves `archived_transit` in the old unit. A unit that repeats the split from before a deletion would
+        -- count the deleted transfers twice, or not at all.
+        RETURN QUERY
+        SELECT 'deleted_before_split', family, NULL::jsonb
+        FROM journal_id
+        WHERE request ->> 'role' = 'live'
+            AND NOT is_promotion
+            AND EXISTS (SELECT FROM splits WHERE last_deletion_at >= since);
 
         -- The sums of units that keep serving are of different instants, and cannot be compared.
         RETURN QUERY SELECT * FROM transit_sums(request, false) WHERE NOT is_promotion;

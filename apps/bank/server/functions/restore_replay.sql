@@ -195,7 +195,7 @@ BEGIN
         INSERT INTO discrepancies (discrepancy, restore, kind, account, amount_minor, currency, gl, posting)
         VALUES (
             draft.posting, operation, own, draft.account, sign * draft.amount_minor, draft.currency,
-            default_gl(own), without_entries(to_jsonb(draft))
+            default_gl(own), to_jsonb(jsonb_populate_record(NULL::detailed_postings, to_jsonb(draft)))
         );
     END IF;
 

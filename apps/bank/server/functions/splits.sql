@@ -29,8 +29,8 @@ BEGIN
             'end-of-day processing or the cleanup of an earlier split is running; split the unit afterwards';
     END IF;
 
-    INSERT INTO splits (kept, lost, inherited_through)
-    VALUES (kept, lost, CASE WHEN is_new THEN nextval('entry_number') END);
+    INSERT INTO splits (kept, lost, inherited_through, last_deletion_at)
+    SELECT kept, lost, CASE WHEN is_new THEN nextval('entry_number') END, max(last_deletion_at) FROM archive_months;
 
     -- A transfer or a recall follows its payer. Broadcasts stay in the old unit.
     DELETE FROM outbox.messages

@@ -1,5 +1,10 @@
 -- The catalog of the archive, and what the database remembers of deleted postings. See functions/archive.sql.
 
+SET LOCAL lock_timeout = '500ms';
+
+-- When the archive had last deleted postings, at the time of the split.
+ALTER TABLE splits ADD last_deletion_at timestamptz;
+
 -- One row for each month whose archiving has begun.
 CREATE TABLE archive_months (
     last_day date PRIMARY KEY,
@@ -18,6 +23,7 @@ CREATE TABLE archive_months (
     deleted_through integer NOT NULL DEFAULT 0,
     postings bigint NOT NULL DEFAULT 0,
     deleted_postings bigint NOT NULL DEFAULT 0,
+    last_deletion_at timestamptz,
     -- Why the last step has failed.
     error text
 );

@@ -317,6 +317,10 @@ async fn archived_months_read_as_before() {
     // Only the reversed and the returned payments stay, each with the posting that undoes it.
     let old = "SELECT count(*) FROM postings WHERE booking_day < '2025-05-01'";
     assert_eq!(value(&bank.world, old).await, 8);
+    assert_eq!(
+        value(&bank.world, "SELECT count(*) FROM wrong_balances").await,
+        0
+    );
     let after = bank.answers().await;
     for (after, before) in after.iter().zip(&before) {
         assert_eq!(after, before);
@@ -372,6 +376,34 @@ async fn archived_months_read_as_before() {
         .await;
     assert!(
         format!("{refused:?}").contains("has archived its postings"),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn refuses_to_restore_half_of_a_split_to_before_a_deletion() {
+    let mut world = World::new(2).await;
+    world.account(0, 100, 0).await;
+    world.account(1, 100, 0).await;
+    in_all_units(
+        &world,
+        "SET session_replication_role = replica; UPDATE journal_id SET family = 'one'",
+    )
+    .await;
+    let time = world.back_up(0).await;
+
+    let split = "
+        SET session_replication_role = replica;
+        INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, last_deletion_at)
+        VALUES ('2025-01-31', 'archived', '2025-02-01', 0, 0, now());
+        SELECT prepare_split('{[8192,16384)}', '{[0,8192)}', false)";
+    let admin = world.units[1].postgres.admin().await;
+    admin.batch_execute(split).await.unwrap();
+
+    let refused = world.try_restore(&[0], time, Replaced::Kept).await;
+    assert!(
+        format!("{refused:?}").contains("restore all units of that split"),
         "{refused:?}"
     );
 }
