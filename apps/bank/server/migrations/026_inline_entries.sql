@@ -15,12 +15,16 @@ CREATE FUNCTION credits_own_account(kind text) RETURNS boolean LANGUAGE sql IMMU
     SELECT kind IN ('transfer_in', 'deposit', 'payment_in')
 $$;
 
--- All four columns are null if the posting's entries are in `entry_rows`.
+-- All these columns are null if the posting's entries are in `entry_rows`.
 ALTER TABLE postings
     -- The balance of `account` after the posting.
     ADD account_balance bigint,
     -- The balance of `to_account` after a transfer within the unit.
     ADD payee_balance bigint,
+    -- Of a transfer from another unit: `debtor_account`, `debtor` and `request_key`, which are otherwise in `details`.
+    ADD payer_account bigint,
+    ADD payer_name text,
+    ADD payer_key text,
     -- The general ledger key of `account`.
     ADD account_gl text COLLATE "C",
     -- The general ledger key of the other entry; null for `in_transit`, which has only one key.
@@ -29,5 +33,6 @@ ALTER TABLE postings
 ALTER TABLE postings
     ALTER account_balance SET STATISTICS 10, ALTER payee_balance SET STATISTICS 10, ALTER to_account SET STATISTICS 10,
     ALTER account_gl SET STATISTICS 0, ALTER contra_gl SET STATISTICS 0,
+    ALTER payer_account SET STATISTICS 0, ALTER payer_name SET STATISTICS 0, ALTER payer_key SET STATISTICS 0,
     -- Few postings change their state, so a page needs room for only one more row version.
     SET (fillfactor = 98);

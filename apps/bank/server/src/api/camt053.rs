@@ -39,7 +39,7 @@ const ACCOUNT: &str = "SELECT currency, opened_on, name FROM accounts JOIN custo
 /// the whole primary key.
 const ENTRIES: &str = "
     SELECT entry, entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
-        payment.text, payment.details, payment.account, payment.to_account, payment.reason,
+        payment.text, payment_details(payment) AS details, payment.account, payment.to_account, payment.reason,
         booked.kind IN ('time_deposit', 'time_deposit_paid') AND EXISTS (SELECT FROM accounts
             WHERE account IN (payment.account, payment.to_account) AND split_part(product, '.', 1) = 'notice') AS at_notice,
         (SELECT name FROM accounts JOIN customers USING (customer) WHERE accounts.account = payment.account) AS holder,

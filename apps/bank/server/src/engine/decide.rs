@@ -265,14 +265,15 @@ impl Decisions {
                 InstructionKind::Transfer { to, .. } => Some(to.slot()),
                 _ => None,
             };
-            self.outbox.add(
-                draft.posting,
-                to,
-                slot,
-                CREDIT_MESSAGE,
-                &credit,
-                instruction.trace,
-            )?;
+            let id = draft.posting;
+            let trace = instruction.trace;
+            if slot.is_some() && instruction.details.is_none() {
+                self.outbox
+                    .add(id, to, slot, CREDIT_MESSAGE, &credit.positional(), trace)?;
+            } else {
+                self.outbox
+                    .add(id, to, slot, CREDIT_MESSAGE, &credit, trace)?;
+            }
         }
 
         if let InstructionKind::Payment { to, .. } = &instruction.kind {

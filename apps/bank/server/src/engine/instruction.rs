@@ -281,3 +281,50 @@ pub(crate) struct CreditMessage {
     #[serde(default)]
     pub(crate) details: PaymentDetails,
 }
+
+impl CreditMessage {
+    /// The message as nested JSON arrays, which are a third shorter in the outbox than objects. This form has no other
+    /// details than the payer's name and key.
+    ///
+    /// Serde reads a struct from an array of its fields, so version 0.1 understands this form too. The adapter of a
+    /// legacy system does not.
+    pub(crate) fn positional(&self) -> impl Serialize {
+        let no_remittance: [(); 0] = [];
+        let PaymentDetails {
+            debtor,
+            request_key,
+            ..
+        } = &self.details;
+        let details = ((), debtor, (), (), no_remittance, request_key);
+
+        (
+            &self.from,
+            (self.amount.minor, self.amount.currency),
+            &self.text,
+            details,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn positional_credit_keeps_its_meaning() {
+        let positional = json!([
+            "000010000000000019",
+            [5, "CNY"],
+            "rent",
+            [null, "李冰", null, null, [], "k7"]
+        ]);
+        let named = json!({"from": "000010000000000019", "amount": {"minor": 5, "currency": "CNY"}, "text": "rent",
+            "details": {"debtor": "李冰", "request_key": "k7"}});
+
+        let credit = CreditMessage::deserialize(&positional).unwrap();
+        assert_eq!(json!(credit), named);
+        assert_eq!(json!(credit.positional()), positional);
+    }
+}

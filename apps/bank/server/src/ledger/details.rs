@@ -1,5 +1,6 @@
 //! The details of a payment besides its accounts and amount, and the check of the payee's name.
 
+use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::messages::common::Remittance;
 use dujiang_sdk::Failure;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use crate::common::errors::internal_error;
 const TRUNCATED_CHARS_MIN: usize = 70;
 
 /// The references, names and remittance information of a payment. Stored in the column `postings.details`, and sent in
-/// the message to the payee's unit.
+/// the message to the payee's unit. That message depends on the order of the fields, so add a field only at the end.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PaymentDetails {
@@ -59,6 +60,36 @@ impl PaymentDetails {
         }
 
         Ok(details)
+    }
+}
+
+/// The payer of a transfer from another unit, as a posting with inline entries stores it. The SQL function
+/// `payment_details` puts these values back into the details.
+#[derive(Debug, Default)]
+pub(super) struct Payer {
+    pub(super) account: Option<i64>,
+    pub(super) name: Option<String>,
+    pub(super) key: Option<String>,
+}
+
+impl Payer {
+    /// Moves the payer out of `details`, which become `None` if nothing else is left. Changes nothing unless the
+    /// details name a payer's account of this bank.
+    pub(super) fn take(details: &mut Option<Box<PaymentDetails>>) -> Option<Self> {
+        let remaining = details.as_deref_mut()?;
+        let account: AccountNumber = remaining.debtor_account.as_deref()?.parse().ok()?;
+        let payer = Self {
+            account: Some(account.to_string().parse().ok()?),
+            name: remaining.debtor.take(),
+            key: remaining.request_key.take(),
+        };
+
+        remaining.debtor_account = None;
+        if *remaining == PaymentDetails::default() {
+            *details = None;
+        }
+
+        Some(payer)
     }
 }
 

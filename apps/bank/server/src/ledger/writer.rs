@@ -11,7 +11,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{Json, ToSql};
 use uuid::Uuid;
 
-use super::details::PaymentDetails;
+use super::details::{Payer, PaymentDetails};
 use super::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 use super::posting::{PostingKind, PostingState, SENT};
 use crate::common::chart::{entry_gl_key, internal_gl_key};
@@ -45,11 +45,12 @@ macro_rules! insert_postings {
     () => {
         "INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
             peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details,
-            account_balance, payee_balance, account_gl, contra_gl)
+            account_balance, payee_balance, account_gl, contra_gl, payer_account, payer_name, payer_key)
         SELECT unnest($1::uuid[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]),
             unnest($6::bigint[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::uuid[]),
             unnest($11::uuid[]), unnest($12::date[]), unnest($13::date[]), unnest($14::bigint[]), unnest($15::bigint[]),
-            unnest($16::jsonb[]), unnest($17::bigint[]), unnest($18::bigint[]), unnest($19::text[]), unnest($20::text[])"
+            unnest($16::jsonb[]), unnest($17::bigint[]), unnest($18::bigint[]), unnest($19::text[]), unnest($20::text[]),
+            unnest($21::bigint[]), unnest($22::text[]), unnest($23::text[])"
     };
 }
 
@@ -61,8 +62,8 @@ const POST_WITH_ROWS: &str = concat!(
     insert_postings!(),
     ")
     INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
-    SELECT unnest($21::bigint[]), unnest($22::uuid[]), unnest($23::date[]), unnest($24::text[]), unnest($25::bigint[]),
-        unnest($26::text[]), unnest($27::bigint[]), unnest($28::date[]), unnest($29::text[]), unnest($30::text[])"
+    SELECT unnest($24::bigint[]), unnest($25::uuid[]), unnest($26::date[]), unnest($27::text[]), unnest($28::bigint[]),
+        unnest($29::text[]), unnest($30::bigint[]), unnest($31::date[]), unnest($32::text[]), unnest($33::text[])"
 );
 
 /// One debit or one credit of a posting that is about to be written.
@@ -318,6 +319,9 @@ struct Postings {
     payee_balance: Vec<Option<i64>>,
     account_gl: Vec<String>,
     contra_gl: Vec<Option<String>>,
+    payer_account: Vec<Option<i64>>,
+    payer_name: Vec<Option<String>>,
+    payer_key: Vec<Option<String>>,
 }
 
 impl Postings {
@@ -343,14 +347,17 @@ impl Postings {
         self.details.push(draft.details.map(Json));
     }
 
-    fn add_entries(&mut self, entries: InlineEntries) {
+    fn add_inline_columns(&mut self, entries: InlineEntries, payer: Payer) {
         self.account_balance.push(entries.account_balance);
         self.payee_balance.push(entries.payee_balance);
         self.account_gl.push(entries.account_gl);
         self.contra_gl.push(entries.contra_gl);
+        self.payer_account.push(payer.account);
+        self.payer_name.push(payer.name);
+        self.payer_key.push(payer.key);
     }
 
-    fn parameters(&self) -> [&(dyn ToSql + Sync); 20] {
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 23] {
         [
             &self.posting,
             &self.kind,
@@ -372,6 +379,9 @@ impl Postings {
             &self.payee_balance,
             &self.account_gl,
             &self.contra_gl,
+            &self.payer_account,
+            &self.payer_name,
+            &self.payer_key,
         ]
     }
 }
@@ -466,8 +476,9 @@ impl PostingRows {
             && !follows_rows
             && let Some(entries) = InlineEntries::of(&draft)
         {
+            let payer = Payer::take(&mut draft.details).unwrap_or_default();
+            self.inline.add_inline_columns(entries, payer);
             self.inline.add(draft, booking_day, first_entry, last_entry);
-            self.inline.add_entries(entries);
             return Ok(());
         }
 

@@ -13,6 +13,8 @@ const INLINE: &str = "SELECT count(account_balance) FROM postings";
 const UNCONVERTED: &str = "
     SELECT count(*) FROM postings WHERE account_balance IS NULL AND kind <> 'reversal' AND last_entry = first_entry + 1";
 
+const POSTINGS: &str = "SELECT detailed_postings::text FROM detailed_postings ORDER BY first_entry";
+
 async fn number(admin: &Client, sql: &str) -> i64 {
     admin.query_one(sql, &[]).await.unwrap().get(0)
 }
@@ -75,6 +77,8 @@ async fn conversion_resumes_and_keeps_every_entry_while_customers_pay() {
     )
     .await;
 
+    let postings = lines(&admin, POSTINGS).await;
+
     // An interrupted run has converted the first batch.
     let bank = &world.units[0].bank;
     let unit = bank.unit().await;
@@ -90,12 +94,24 @@ async fn conversion_resumes_and_keeps_every_entry_while_customers_pay() {
 
     let after = lines(&admin, "SELECT entries::text FROM entries ORDER BY entry").await;
     assert_eq!(after[..before.len()], before);
+    assert_eq!(lines(&admin, POSTINGS).await[..postings.len()], postings);
     assert_eq!(number(&admin, UNCONVERTED).await, 0);
 
     // The server's inline entries say what its entry rows have said.
     let sql = "SELECT (account, amount_minor, currency, value_day, gl, default_gl)::text FROM entries ORDER BY entry";
     let contents = lines(&admin, sql).await;
     assert_eq!(contents[..before.len()], contents[before.len()..]);
+
+    // A restore of the other unit learns the payer, from a credit's columns and from a debit's message.
+    let exported = "
+        SELECT concat_ws(' ', kind, body ->> 'account', body #>> '{details,debtor}', length(body ->> 'idempotency_key') > 36)
+        FROM export_transfers('-infinity', '{[8192,16384)}', '{[0,8192)}') ORDER BY 1";
+    let credit = format!("transfer_in {} Li Bing", accounts[2]);
+    let debit = format!("transfer_out {} t", accounts[2]);
+    assert_eq!(
+        lines(&admin, exported).await,
+        [credit.as_str(), &credit, &debit, &debit]
+    );
     invariants::audit(&world).await;
 }
 
@@ -309,7 +325,7 @@ async fn pay_in_bulk(world: &World, accounts: &[Vec<String>], count: usize) {
 #[ignore = "full: seeds two units, and makes 12,000 transfers"]
 async fn payment_stays_within_its_storage_budget() {
     const PAYMENTS: u16 = 12_000;
-    const LEDGER_BYTES_MAX: i64 = 850;
+    const LEDGER_BYTES_MAX: i64 = 790;
     const SIZES: [(&str, &str); 3] = [
         (
             "ledger",

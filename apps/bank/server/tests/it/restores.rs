@@ -639,9 +639,10 @@ async fn check_covers_payees_and_all_history() {
     let time = world.back_up(0).await;
 
     let old_credit = "
-        INSERT INTO postings SELECT (jsonb_populate_record(NULL::postings, without_entries(to_jsonb(postings)) || jsonb_build_object(
+        INSERT INTO postings SELECT (jsonb_populate_record(NULL::postings, to_jsonb(credit) || jsonb_build_object(
             'posting', gen_random_uuid(), 'first_entry', 0,
-            'peer_posting', '01700000-0000-7000-8000-000000000000', 'created_at', '2020-02-01'))).* FROM postings WHERE kind = 'transfer_in'";
+            'peer_posting', '01700000-0000-7000-8000-000000000000', 'created_at', '2020-02-01'))).*
+        FROM detailed_postings AS credit WHERE kind = 'transfer_in'";
     execute(&world, 1, old_credit).await;
     world.restore(&[0], time, Replaced::Kept).await;
     assert_eq!(
