@@ -59,6 +59,10 @@ BEGIN
         RAISE EXCEPTION 'the cleanup of a split has not finished';
     END IF;
 
+    IF EXISTS (SELECT FROM restore_facts JOIN journal_id ON kind = 'deleted_before_split' AND key = family) THEN
+        RAISE EXCEPTION 'postings were archived between that time and a split; restore all units of that split';
+    END IF;
+
     -- Facts are selected by time. The selection has missed facts if a clock was set back, or was behind on a host that
     -- took over.
     SELECT relation
@@ -247,7 +251,7 @@ BEGIN
             )
         );
 
-    -- The keys of postings and holds never expire, and neither do their tombstones.
+    -- The key of a posting or a hold lasts as long as its row, so the tombstone never expires.
     INSERT INTO dujiang_idempotency (key, request_hash, status, body, created_at)
     SELECT DISTINCT record ->> 'idempotency_key', ''::bytea, 409, operation, timestamptz 'infinity'
     FROM discarded_records
@@ -438,7 +442,7 @@ DECLARE
     operation CONSTANT text := request ->> 'operation';
     slots CONSTANT int4multirange := request ->> 'slots';
     is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
-    last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
+    last_kept CONSTANT bigint := coalesce(newest_entry(), 0);
 BEGIN
     IF request ->> 'stage' = 'check' THEN
         PERFORM suspend_for_shortfalls(operation) WHERE request ->> 'purpose' = 'in-place';
@@ -515,9 +519,8 @@ BEGIN
             SELECT coalesce(jsonb_object_agg(kind, count), '{}')
             FROM (
                 SELECT kind, count(*)
-                FROM entries
-                JOIN postings USING (posting)
-                WHERE entry > last_kept AND entry = first_entry
+                FROM postings
+                WHERE first_entry > last_kept
                 GROUP BY kind
             ) AS counted
         )

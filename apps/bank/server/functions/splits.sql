@@ -29,8 +29,8 @@ BEGIN
             'end-of-day processing or the cleanup of an earlier split is running; split the unit afterwards';
     END IF;
 
-    INSERT INTO splits (kept, lost, inherited_through)
-    VALUES (kept, lost, CASE WHEN is_new THEN nextval('entry_number') END);
+    INSERT INTO splits (kept, lost, inherited_through, last_deletion_at)
+    SELECT kept, lost, CASE WHEN is_new THEN nextval('entry_number') END, max(last_deletion_at) FROM archive_months;
 
     -- A transfer or a recall follows its payer. Broadcasts stay in the old unit.
     DELETE FROM outbox.messages
@@ -48,6 +48,10 @@ BEGIN
     UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
 
     IF is_new THEN
+        -- Both units keep the archive's files. The cleanup would change a month that is still being written.
+        DELETE FROM archive_months WHERE state IN ('sorting', 'writing');
+        TRUNCATE archive_queue, archived_transit;
+
         TRUNCATE turnovers, gl_aggregates;
         UPDATE business_day SET aggregated_through = inherited_through();
 
@@ -128,7 +132,7 @@ BEGIN
         RETURNING posting, first_entry, last_entry
     ),
     legs AS (
-        DELETE FROM entries
+        DELETE FROM entry_rows AS entries
         USING deleted
         WHERE entry BETWEEN first_entry AND last_entry AND entries.posting = deleted.posting
     )
@@ -193,6 +197,7 @@ BEGIN
     END IF;
 
     -- Finally the remaining tables, in one transaction.
+    DELETE FROM archived_balances WHERE pending.inherited_through IS NOT NULL AND account_slot(account) <@ pending.lost;
     DELETE FROM payment_claims WHERE slot <@ pending.lost;
     DELETE FROM payment_outcomes WHERE account_slot(account) <@ pending.lost;
     DELETE FROM holds WHERE account_slot(account) <@ pending.lost;

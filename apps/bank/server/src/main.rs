@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use dujiang_bank::{Bank, BankConfig, BankIdentity, ClearingConfig, SimulatedClearing};
+use dujiang_bank::{
+    ARCHIVE_AFTER_DAYS_MIN, Bank, BankConfig, BankIdentity, ClearingConfig, SimulatedClearing,
+};
 use dujiang_sdk::{Options, Server, log_to_stderr};
 use jiff::civil::{Date, Time};
 
@@ -40,6 +42,14 @@ enum Command {
     ///
     /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings.
     Audit(commands::audit::Args),
+    /// Converts the ledgers of version 0.1 to the smaller format, while the bank serves requests.
+    ///
+    /// Audits the local units, converts their payments in small batches, and audits the units again. An interrupted run
+    /// can be repeated. Convert only once the upgrade is final: version 0.1 reads a converted ledger too slowly.
+    Convert(commands::convert::ConvertArgs),
+    /// Verifies or exports the Parquet files of archived months.
+    #[command(subcommand)]
+    Archive(commands::archive::Command),
     /// Writes this version's schema migrations into a directory, for `dujiang db migrate --dir`.
     Migrations {
         /// The directory; it is created if necessary.
@@ -68,6 +78,10 @@ struct Args {
     /// First business day of new units, such as the open day of a legacy system. Defaults to today.
     #[arg(long, value_name = "YYYY-MM-DD")]
     first_day: Option<Date>,
+    /// Move each month to the archive this many days after its end; at least 125. Without it, months stay in the
+    /// database.
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u16).range(i64::from(ARCHIVE_AFTER_DAYS_MIN)..))]
+    archive_after_days: Option<u16>,
     /// Clearing system adapter. Without one, interbank payments are rejected.
     #[arg(long, value_name = "ADAPTER", requires = "bank_code")]
     clearing: Option<ClearingAdapter>,
@@ -138,6 +152,8 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
         (Some(Command::Seed(args)), _) => commands::seed::run(args).await,
         (Some(Command::Journal(command)), _) => commands::journal::run(command).await,
         (Some(Command::Audit(args)), _) => commands::audit::run(args).await,
+        (Some(Command::Convert(args)), _) => commands::convert::run(args).await,
+        (Some(Command::Archive(command)), _) => commands::archive::run(command).await,
         (Some(Command::Migrations { dir }), _) => Ok(write_migrations(&dir)?),
         (None, Some(args)) => serve(args).await,
         (None, None) => Err(Cli::command().render_usage().to_string().into()),
@@ -166,6 +182,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let Args {
         cut_off,
         first_day,
+        archive_after_days,
         require_kyc,
         legacy_number_lengths,
         bank_code,
@@ -180,6 +197,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let bank = Bank::new(BankConfig {
         cut_off,
         first_day,
+        archive_after_days,
         identity,
         clearing,
         require_kyc,

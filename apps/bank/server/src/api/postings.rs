@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::access::Access;
 use super::payments::Accepted;
+use crate::archive::history::require_not_archived;
 use crate::common::input;
 use crate::common::rows::{created_at, currency_of};
 use crate::engine::instruction::Receipt;
@@ -27,8 +28,8 @@ const FIND: &str = "
         (SELECT posting FROM postings AS later WHERE later.reverses = postings.posting) AS reversed_by,
         (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
     FROM postings
-    WHERE posting = $1 AND EXISTS (SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry
-        AND entries.booking_day = postings.booking_day AND entries.posting = $1 AND entries.account = $2)";
+    WHERE posting = $1 AND EXISTS (SELECT FROM entries_between(first_entry, last_entry) AS entries
+        WHERE entries.posting = $1 AND entries.account = $2)";
 const ENTRIES: &str = "
     SELECT entries.account, entries.amount_minor, entries.currency
     FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
@@ -130,7 +131,11 @@ impl TransactionBody for GetPosting {
         let row = tx
             .query_opt(FIND, &[&self.posting, &self.account.to_string()])
             .await?;
-        let row = row.ok_or_else(|| posting_not_found(self.posting))?;
+        let Some(row) = row else {
+            require_not_archived(tx, self.posting).await?;
+            return Err(posting_not_found(self.posting));
+        };
+
         let recall = recalls::latest(tx, self.posting).await?;
         let mut posting =
             Posting::from_row(&row, &tx.query(ENTRIES, &[&self.posting]).await?, recall)?;

@@ -21,6 +21,7 @@ use super::accounts::END_CONTRACTS;
 use super::position::{MIGRATION, Position, StoredAccount, post};
 use super::record::{decimal, fields};
 use super::{general_ledger, kyc};
+use crate::archive::history::ArchivedHistory;
 use crate::common::business_day::open_day;
 use crate::common::rows::currency_of;
 
@@ -49,6 +50,7 @@ const BLOCKERS: &str = "
             WHERE customers.state IN ('suspended', 'ended')
                 AND EXISTS (SELECT FROM journal WHERE kind = 'customer' AND object = customer AND action = 'customer_step')
         UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
+        UNION ALL SELECT 'postings were archived', account FROM archived_balances
         UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
         UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state JOIN accounts USING (account)
@@ -68,7 +70,7 @@ const ACCOUNTS: &str =
 const ENTRIES: &str = "
     SELECT postings.posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
         CASE WHEN postings.account = entries.account THEN coalesce(peer_posting::text, idempotency_key) END AS key
-    FROM accounts JOIN entries USING (account) JOIN postings USING (posting)
+    FROM accounts JOIN account_entries AS entries USING (account) JOIN postings USING (posting)
     WHERE accounts.account = ANY($1) AND entries.account = ANY($1) AND kind <> 'migration'
     GROUP BY entries.account, legacy_number, postings.posting, entries.currency ORDER BY entries.account, min(entry)";
 const PROGRESS: &str = "SELECT unloaded_through, is_unloaded FROM imports WHERE import_id = $1";
@@ -110,6 +112,11 @@ pub(crate) async fn export(
     after: &str,
 ) -> Result<ExportPage, Failure> {
     let accounts = page(tx, import, after).await?;
+    if !ArchivedHistory::of_all(tx, &accounts).await?.is_empty() {
+        let detail = "postings of the import have moved to the archive; read them with `dujiang-bank archive export`";
+        return Err(Failure::rejected(dujiang_sdk::Code::Rejected, detail));
+    }
+
     let mut records = Vec::new();
     for row in tx.query(ENTRIES, &[&accounts]).await? {
         let posting: Uuid = row.try_get("posting")?;

@@ -5,6 +5,7 @@
 mod access;
 mod aged_ledger;
 mod api;
+mod archive;
 mod batching;
 mod catalog;
 mod clearing;
@@ -19,6 +20,7 @@ mod general_ledger;
 mod holds;
 mod imports;
 mod incoming_payments;
+mod inline_entries;
 mod ledger;
 mod messages;
 mod officers;
