@@ -100,7 +100,7 @@ fn detects_forgotten_grants() {
 fn detects_confirmation_by_statistics() {
     assert_detected(
         InjectedBug::ConfirmByStatistics,
-        Scenario::Moves,
+        Scenario::Crashes,
         &[CLAIMS, COPIES, PROOF],
     );
 }
