@@ -25,7 +25,7 @@ mod writable;
 
 pub use archiver::Archiver;
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};
-pub use pgbackrest::{Repository, pgbackrest_program};
 pub use masked::remove_unmasked_data;
+pub use pgbackrest::{Repository, pgbackrest_program};
 pub use restore::{restore, restore_masked};
 pub use slot::drop_archive_slot;
