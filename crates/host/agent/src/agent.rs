@@ -126,7 +126,6 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let downloads = releases.completed.clone();
     let drivers = DriverContext::new(&shared, &context);
     let instances = Instances::new(options, probe_client, keys, releases, drivers);
-    let tasks = BTreeMap::new();
     let control = shared.control.clone();
     let mut agent = Agent {
         shared,
@@ -138,7 +137,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         installation,
         alternatives,
         instances,
-        tasks,
+        tasks: BTreeMap::new(),
         serving: None,
         serving_files: JoinSet::new(),
     };
