@@ -251,8 +251,10 @@ BEGIN
             )
             -- A returned payment refunds its fee.
             WHEN 'fee' THEN old.account <> ALL (waiting_payers)
+            -- A `payment_out` stays. Its ID derives from its key, and the clearing system pays an ID only once, so a
+            -- repetition would debit the customer without paying anybody.
             ELSE old.kind IN (
-                'transfer', 'deposit', 'withdrawal', 'payment_out', 'payment_settled', 'payment_in', 'interest',
+                'transfer', 'deposit', 'withdrawal', 'payment_settled', 'payment_in', 'interest',
                 'interest_tax', 'collection', 'deposit_accrual', 'loan_accrual', 'penalty_accrual', 'provision',
                 'member_settlement'
             )
@@ -370,7 +372,6 @@ BEGIN
     WHERE entry BETWEEN first_entry AND last_entry AND entry_rows.posting = posted.posting;
 
     DELETE FROM postings WHERE posting = ANY (ids);
-    DELETE FROM payments_out WHERE posting = ANY (ids);
     DELETE FROM payments_in WHERE posting = ANY (ids);
     PERFORM set_config('bank.is_archiving', 'off', true);
 
@@ -378,6 +379,27 @@ BEGIN
     SET state = 'deleting', deleted_postings = deleted_postings + cardinality(ids),
         last_deletion_at = clock_timestamp()
     WHERE last_day = of_month;
+END
+$$;
+
+-- Drops a restore's facts about transfers whose postings this unit may have deleted, which would otherwise look lost.
+-- Their messages had expired before the deletion, so none can have been applied since the restored time.
+CREATE OR REPLACE FUNCTION ignore_archived_transfers()
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- One more day allows for the sender's clock.
+    until CONSTANT timestamptz := greatest(
+        archived_until(), least(archived_until() + interval '1 day', now() - interval '30 days')
+    );
+BEGIN
+    -- RFC 9562: a UUID of version 7 begins with 48 bits of Unix milliseconds.
+    DELETE FROM restore_facts
+    WHERE CASE
+        WHEN kind IN ('transfer_in', 'transfer_out', 'earlier') AND substr(key, 15, 1) = '7'
+            THEN to_timestamp(('x' || left(key, 8) || substr(key, 10, 4))::bit(48)::bigint / 1000.0) <= until
+                AND NOT EXISTS (SELECT FROM postings WHERE posting = key::uuid OR peer_posting = key::uuid)
+    END;
 END
 $$;
 

@@ -463,6 +463,7 @@ BEGIN
         -- A discarded verification may have failed.
         UPDATE discrepancies SET verified_reversals = NULL WHERE resolution IS NULL AND account IS NULL;
 
+        PERFORM ignore_archived_transfers();
         PERFORM require_reconcilable(request);
         PERFORM merge_shared_data();
         PERFORM plan_replays(slots, (request ->> 'live_slots')::int4multirange);

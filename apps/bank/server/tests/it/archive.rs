@@ -314,9 +314,9 @@ async fn archived_months_read_as_before() {
     let before = bank.answers().await;
     bank.deletes_only_after_a_check().await;
 
-    // Only the reversed and the returned payments stay, each with the posting that undoes it.
+    // Only the payments to other banks, the reversed transfers, and the postings that undo either stay.
     let old = "SELECT count(*) FROM postings WHERE booking_day < '2025-05-01'";
-    assert_eq!(value(&bank.world, old).await, 8);
+    assert_eq!(value(&bank.world, old).await, 10);
     assert_eq!(
         value(&bank.world, "SELECT count(*) FROM wrong_balances").await,
         0
@@ -406,4 +406,29 @@ async fn refuses_to_restore_half_of_a_split_to_before_a_deletion() {
         format!("{refused:?}").contains("restore all units of that split"),
         "{refused:?}"
     );
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn promotion_does_not_credit_an_archived_transfer_again() {
+    let mut world = World::new(2).await;
+    let recipient = world.account(0, 0, 0).await;
+    let payer = world.account(1, 100, 0).await;
+    let sent = world.transfer("sent", &payer, &recipient, 100).await;
+    world
+        .await_state(&payer, &sent.text("posting"), "completed")
+        .await;
+
+    // The payer's unit still reports the transfer, as it does for an old message that was settled late.
+    let delete = "
+        INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, delete_after)
+        VALUES ('2026-01-31', 'written', now(), 0, 0, now());
+        SELECT delete_archived_postings('2026-01-31', ARRAY(SELECT posting FROM postings))";
+    let admin = world.units[0].postgres.admin().await;
+    admin.batch_execute(delete).await.unwrap();
+    assert_eq!(value(&world, "SELECT count(*) FROM postings").await, 0);
+
+    let time = world.back_up(0).await;
+    world.force_promote(time).await;
+    assert_eq!(world.balance(&recipient).await, 100);
 }
