@@ -16,8 +16,9 @@ const DESCRIPTION: usize = 0;
 const ESTABLISH: usize = 1;
 const REMOVE: usize = 2;
 
-/// A query for a hash of the owners and privileges of all objects that belong to extensions.
-const EXTENSION_ACCESS: &str = "SELECT concat(sum(hashtextextended(objects::text, 0))) FROM (
+/// A query for a hash of the owners and privileges of all objects that belong to extensions. The hash is cryptographic, because
+/// an application can add its own objects to an extension, and could choose objects whose changes cancel out in a sum.
+const EXTENSION_ACCESS: &str = "SELECT concat(sha256(convert_to(string_agg(objects::text, ',' ORDER BY objects::text), 'UTF8'))) FROM (
         SELECT tableoid, oid, proacl::text FROM pg_proc
         UNION ALL SELECT tableoid, oid, relacl::text FROM pg_class
         UNION ALL SELECT 'pg_class'::regclass::oid, attrelid, attacl::text FROM pg_attribute WHERE attacl IS NOT NULL
