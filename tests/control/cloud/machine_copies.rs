@@ -1,10 +1,10 @@
 //! After a restore of the control store, a machine is not started if a copy of the machine, unknown to the restored
 //! store, may be running.
 
-use dujiang_backup::StoreBackup;
 use dujiang_harness::fake_incus;
 use dujiang_harness::server::TestServer;
 use dujiang_harness::tenants::{id, make_cloud};
+use dujiang_store_backup::StoreBackup;
 use reqwest::Method;
 use serde_json::{Value, json};
 

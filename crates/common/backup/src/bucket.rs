@@ -15,13 +15,13 @@ use dujiang_service::s3::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
 };
 use dujiang_service::s3::xml;
-use dujiang_store::backup::BACKUP_BYTES_MAX;
 use jiff::Timestamp;
 use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Client, Method, Response, StatusCode};
 use ring::digest::{SHA256, digest};
 use tokio::sync::OnceCell;
 
+use crate::compression::OBJECT_BYTES_MAX;
 use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -229,7 +229,7 @@ impl Bucket {
         let mut content = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             content.extend_from_slice(&chunk);
-            if content.len() as u64 > BACKUP_BYTES_MAX {
+            if content.len() as u64 > OBJECT_BYTES_MAX {
                 return Err(Error::TooLarge(key.to_owned()));
             }
         }

@@ -1,16 +1,18 @@
 //! LZ4 blocks that start with their uncompressed size.
 
-use dujiang_store::backup::BACKUP_BYTES_MAX;
+/// The size limit of an object in a repository, also after decompression.
+pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
-pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
+/// Compresses `content` into an LZ4 block.
+pub fn compress(content: &[u8]) -> Vec<u8> {
     lz4_flex::block::compress_prepend_size(content)
 }
 
 /// Decompresses an LZ4 block. Returns `None` if the block is malformed, or declares a size above the limit for a store
 /// backup.
-pub(crate) fn decompress(block: &[u8]) -> Option<Vec<u8>> {
+pub fn decompress(block: &[u8]) -> Option<Vec<u8>> {
     let size = u32::from_le_bytes(*block.first_chunk::<4>()?);
-    if u64::from(size) > BACKUP_BYTES_MAX {
+    if u64::from(size) > OBJECT_BYTES_MAX {
         return None;
     }
 

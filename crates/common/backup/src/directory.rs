@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_service::files;
-use dujiang_store::backup::BACKUP_BYTES_MAX;
 
+use crate::compression::OBJECT_BYTES_MAX;
 use crate::error::Error;
 
 /// The extension of a file that is still being written.
@@ -45,7 +45,7 @@ impl Directory {
 
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
         self.access(key, |path| match files::if_exists(fs::metadata(path))? {
-            Some(file) if file.len() > BACKUP_BYTES_MAX => Err(io::ErrorKind::FileTooLarge.into()),
+            Some(file) if file.len() > OBJECT_BYTES_MAX => Err(io::ErrorKind::FileTooLarge.into()),
             _ => files::if_exists(fs::read(path)),
         })
         .await

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use dujiang_store::backup::BackupError;
 use reqwest::StatusCode;
 
 /// A failure to reach a repository, or to decode one of its objects.
@@ -35,7 +34,7 @@ pub enum Error {
     #[error(transparent)]
     Pki(#[from] dujiang_pki::Error),
     #[error(transparent)]
-    Backup(#[from] BackupError),
+    Records(Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }

@@ -1,14 +1,13 @@
-//! The control plane's access to a `BackupRepository`, and the formats of what it stores there (ADR 0095).
+//! Access to a `BackupRepository`, for the control plane's records (ADR 0095) and for application files (ADR 0160).
 
 pub mod application_files;
 mod bucket;
 pub mod cipher;
-mod compression;
+pub mod compression;
 mod directory;
 mod error;
 mod repository;
-mod store_backup;
 
+pub use compression::OBJECT_BYTES_MAX;
 pub use error::Error;
 pub use repository::Repository;
-pub use store_backup::StoreBackup;

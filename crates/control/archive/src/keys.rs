@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use dujiang_backup::{Error, StoreBackup};
+use dujiang_backup::Error;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::keys::backup_recipients;
 use dujiang_pki::{KeyStore, RootKeys};
 use dujiang_store::backup::{Backup, Header};
+use dujiang_store_backup::StoreBackup;
 use dujiang_types::keys::Recipient;
 
 /// The capability to seal the root keys into a backup of the store, and to check that such a backup opens.

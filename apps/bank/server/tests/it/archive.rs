@@ -432,3 +432,41 @@ async fn promotion_does_not_credit_an_archived_transfer_again() {
     world.force_promote(time).await;
     assert_eq!(world.balance(&recipient).await, 100);
 }
+
+#[tokio::test]
+async fn deletion_waits_for_a_check_of_every_file() {
+    let world = World::new(1).await;
+    let account = world.account(0, 100, 0).await;
+    let admin = world.units[0].postgres.admin().await;
+
+    // The catalog names a file that does not exist. Each attempt is one transaction, which a refusal rolls back.
+    let delete = async |checked_at: &str, error: &str| {
+        let sql = format!(
+            "INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, delete_after)
+            VALUES ('2026-01-31', 'written', now(), 0, 0, now());
+            INSERT INTO archive_files VALUES ('2026-01-31', 1, 'missing', '', 0, jsonb_build_object(), '', '2026-01-01',
+                'z', '2026-01-31', 9, NULL, 1, 9, now(), {checked_at}, {error});
+            SELECT delete_archived_postings('2026-01-31', ARRAY(SELECT posting FROM postings))"
+        );
+        format!("{:?}", admin.batch_execute(&sql).await)
+    };
+    assert!(
+        delete("'2026-02-01'", "NULL")
+            .await
+            .contains("being checked")
+    );
+    assert!(
+        delete("now()", "'damaged'")
+            .await
+            .contains("failed its check")
+    );
+    assert_eq!(delete("now()", "NULL").await, "Ok(())");
+
+    let path = format!("/v1/accounts/{account}/statement?from=2026-01-01&to=2026-01-31");
+    let response = wait_for("an answer of the unit", || async {
+        let response = world.gateway.call("GET", &path, None, None).await;
+        (response.status < 503).then_some(response)
+    })
+    .await;
+    assert_eq!(response.brief(), (502, "archive.unavailable"));
+}

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
-use dujiang_backup::StoreBackup;
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::format;
@@ -18,6 +17,7 @@ use dujiang_local::DataDir;
 use dujiang_local::data_dir::{is_local_platform, key_dir};
 use dujiang_pki::{KeyStore, SealingKey};
 use dujiang_store::backup::{BACKUP_BYTES_MAX, Header};
+use dujiang_store_backup::StoreBackup;
 use dujiang_types::validation::join;
 use dujiang_types::{Failure, HostId, UnitId};
 

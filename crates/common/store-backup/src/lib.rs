@@ -3,15 +3,20 @@
 //! A line that names the format is followed by an encrypted LZ4 block. The block holds the root keys as one line of
 //! JSON, and then the records as [`Backup::encode`] writes them.
 
+use dujiang_backup::Error;
+use dujiang_backup::compression::{compress, decompress};
 use dujiang_pki::{RootKeys, SealingKey};
 use dujiang_store::Backup;
 use dujiang_types::Secret;
 use dujiang_types::keys::{KeyName, KeyVersion, Recipient};
 
-use crate::compression::{compress, decompress};
-use crate::error::Error;
-
 const FORMAT: &[u8] = b"dujiang-store-backup 1\n";
+
+const _: () = assert!(dujiang_store::backup::BACKUP_BYTES_MAX <= dujiang_backup::OBJECT_BYTES_MAX);
+
+fn invalid_records(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Records(Box::new(error))
+}
 
 /// Everything that is needed to restore a control plane: the records of the control store, and the root keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +32,7 @@ impl StoreBackup {
     pub fn seal(&self, recipients: &[Recipient]) -> Result<Vec<u8>, Error> {
         let mut content = serde_json::to_vec(&self.keys)?;
         content.push(b'\n');
-        content.extend(self.records.encode()?);
+        content.extend(self.records.encode().map_err(invalid_records)?);
 
         let sealed = dujiang_pki::seal(recipients, &compress(&content))?;
         Ok([FORMAT, sealed.as_slice()].concat())
@@ -63,7 +68,7 @@ impl StoreBackup {
 
         Ok(Self {
             keys: serde_json::from_slice(&content[..end])?,
-            records: Backup::decode(&content[end + 1..])?,
+            records: Backup::decode(&content[end + 1..]).map_err(invalid_records)?,
         })
     }
 }
