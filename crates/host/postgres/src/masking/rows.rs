@@ -108,3 +108,45 @@ fn unescape(value: &str) -> String {
 
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use dujiang_database::masking::{Column, Table};
+
+    use super::*;
+
+    #[test]
+    fn only_kept_values_pass_unchanged() {
+        let scrambler = Scrambler::new(b"key");
+        let name = scrambler.text("Wang\tFang").replace('\t', "\\t");
+        let amount = scrambler.text("4711");
+
+        for (rule, family, value, expected) in [
+            ("keep", ColumnType::Text, "a\\\\b", "a\\\\b"),
+            ("scramble", ColumnType::Text, "Wang\\tFang", name.as_str()),
+            ("scramble", ColumnType::Number, "4711.00", amount.as_str()),
+            ("year", ColumnType::Date, "1987-06-05", "1987-01-01"),
+            ("constant:a\nb", ColumnType::Text, "secret", "a\\nb"),
+            ("nullify", ColumnType::Other, "secret", NULL),
+            ("undecided", ColumnType::Text, "secret", NULL),
+        ] {
+            let table = Table {
+                name: "public.t".to_owned(),
+                columns: vec![Column {
+                    family,
+                    ..Column::default()
+                }],
+                storage: Vec::new(),
+            };
+            let rules = vec![MaskingRule::try_from(rule.to_owned()).unwrap()];
+            let masker = RowMasker {
+                plan: TablePlan { table, rules },
+                scrambler: scrambler.clone(),
+            };
+
+            let output = masker.mask(format!("{value}\n{NULL}\n").as_bytes());
+            assert_eq!(output.unwrap(), format!("{expected}\n{NULL}\n"));
+            assert_eq!(value == expected, rule == "keep");
+        }
+    }
+}

@@ -33,7 +33,6 @@ async fn inspect_until_closed(standby: &Node, reader: &Client) {
 }
 
 #[tokio::test]
-#[ignore = "extended: starts PostgreSQL"]
 async fn readers_give_way_to_replay_and_do_not_survive_a_promotion() {
     let dir = temp_dir();
     let (home, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
