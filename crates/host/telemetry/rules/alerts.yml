@@ -478,6 +478,7 @@ groups:
           runbook_url: docs/runbooks/BackgroundJobFailing.md
       - alert: ChangeFeedStopped
         expr: max by (unit, feed) (dujiang_control_change_feed_stopped) == 1
+        for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The change feed {{ $labels.feed }} has stopped in unit {{ $labels.unit }}"

@@ -126,8 +126,16 @@ BEGIN
         OR (SELECT bool_and(schema_name IS NOT DISTINCT FROM 'pg_temp') FROM pg_event_trigger_ddl_commands()) THEN
         RETURN;
     END IF;
+    -- PostgreSQL also alters a partition that is newer than the transaction's snapshot, but `relations` does not show that partition.
+    IF current_setting('transaction_isolation') <> 'read committed' AND EXISTS (
+        SELECT FROM pg_locks AS locks WHERE pid = pg_backend_pid() AND mode = 'AccessExclusiveLock'
+            AND pg_partition_root(relation) IN (SELECT relation FROM relations)
+            AND NOT EXISTS (SELECT FROM relations WHERE relation = locks.relation))
+    THEN
+        RAISE EXCEPTION 'a table of a change feed has gained a partition during this transaction; try again' USING ERRCODE = 'serialization_failure';
+    END IF;
     PERFORM follow_schema();
-    -- An older snapshot can hide a new partition or column. Feed 0 asks the agent to check before it delivers this transaction.
+    -- An older snapshot can also hide a new feed. Feed 0 asks the agent to check before it delivers this transaction.
     INSERT INTO pending SELECT 0, pg_current_xact_id()::text::bigint + transaction_offset()
     WHERE current_setting('transaction_isolation') <> 'read committed' ON CONFLICT DO NOTHING;
 END

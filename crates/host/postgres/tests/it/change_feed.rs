@@ -54,7 +54,6 @@ async fn changes(keeper: &FeedKeeper, consumer: &Client) -> (Vec<String>, Vec<i6
 }
 
 #[tokio::test]
-#[ignore = "extended: starts PostgreSQL"]
 async fn consumer_gets_the_committed_changes_and_nothing_else() {
     let dir = temp_dir();
     let (node, _lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
@@ -123,16 +122,11 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
     // The transaction that adds the column cannot see the new partition.
     run(&slow, &["BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT"]).await;
     run(&app, &["CREATE TABLE third PARTITION OF orders DEFAULT"]).await;
-    run(&slow, &["ALTER TABLE orders ADD extra int; COMMIT"]).await;
-    keeper.advance().await.unwrap();
-    assert_eq!(
-        keeper.reports().await.unwrap()[ROLE].state,
-        FeedState::Stopped
-    );
+    let altered = sqlstate(&slow, "ALTER TABLE orders ADD extra int").await;
+    assert_eq!(altered, Err(SqlState::T_R_SERIALIZATION_FAILURE));
 }
 
 #[tokio::test]
-#[ignore = "extended: starts PostgreSQL"]
 async fn feed_stops_instead_of_skipping_changes() {
     let dir = temp_dir();
     let (node, _lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
@@ -195,7 +189,6 @@ async fn feed_stops_instead_of_skipping_changes() {
 }
 
 #[tokio::test]
-#[ignore = "extended: starts PostgreSQL"]
 async fn unread_changes_keep_their_positions_through_an_upgrade() {
     let dir = temp_dir();
     let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
