@@ -94,7 +94,7 @@ pub(crate) async fn take(cluster: &Cluster) -> ApiResult<(Header, Vec<u8>)> {
 
     let sealing = tokio::task::spawn_blocking(move || -> Result<(Header, Vec<u8>), Error> {
         let version = dujiang_service::build::current().version;
-        let snapshot = Snapshot::of(&listing)?;
+        let snapshot = Snapshot::of(&listing).map_err(|error| Error::Records(error.into()))?;
         sealer.seal(Backup::new(snapshot, platform.as_str(), version, taken_at))
     });
     sealing
