@@ -47,6 +47,8 @@ async fn readers_give_way_to_replay_and_do_not_survive_a_promotion() {
     .await;
     standby.replica.copy_from(&home.upstream()).await.unwrap();
     standby.replica.start().await.unwrap();
+    let started = async { while standby.connect_as("dujiang").await.is_err() {} };
+    tokio::time::timeout(TIMEOUT, started).await.unwrap();
     assert!(standby.connect().await.is_err());
 
     // Only the agent can end the conflicts of this test.
