@@ -261,7 +261,7 @@ impl Request {
         // The stored index may date from a time when the list of endpoints was longer.
         let first = self.client.current.load(Ordering::Relaxed) % endpoints.len().max(1);
         let mut index = first;
-        // An error from a running server explains an outage better than a connect error, so it is the one reported.
+        // A response explains an outage better than a connect error or a timeout, so the response is reported.
         let mut running_server_error = None;
         loop {
             let unconfigured =
@@ -272,16 +272,18 @@ impl Request {
                 result => return result,
             };
 
-            let is_last = Instant::now() > deadline;
-            match (error.is_connect(), is_last) {
-                (true, true) => return Err(running_server_error.unwrap_or(error)),
-                (false, true) => return Err(error),
-                (false, false) => running_server_error = Some(error),
-                (true, false) => {}
-            }
-
+            // The next request also begins with the next server, even if this request gives up.
             index = (index + 1) % endpoints.len();
             self.client.current.store(index, Ordering::Relaxed);
+
+            let is_last = Instant::now() > deadline;
+            match (error.status(), is_last) {
+                (None, true) => return Err(running_server_error.unwrap_or(error)),
+                (Some(_), true) => return Err(error),
+                (Some(_), false) => running_server_error = Some(error),
+                (None, false) => {}
+            }
+
             if index == first {
                 tokio::time::sleep(ROUND_DELAY).await;
             }
