@@ -97,5 +97,8 @@ async fn moves_the_console_or_reports_why_not() {
     let second = free_address();
     assert_eq!(pending_after(json!({"listen": second})).await, Value::Null);
     TcpStream::connect(second).await.unwrap();
-    assert!(TcpStream::connect(first).await.is_err());
+
+    // A child process that another test is starting has a copy of the socket until the child calls `exec`.
+    let is_closed = |_: &Value| std::net::TcpStream::connect(first).is_err();
+    server.wait_for(PATH, is_closed).await;
 }

@@ -160,7 +160,10 @@ mod tests {
             until_ms: u64::MAX,
             is_released: false,
         };
-        assert!(open().hold().is_err());
+
+        // A separate file, because a child of another test can inherit the lock of this failed attempt for a moment.
+        let empty = LeaseFile::open(&dir.path().join("empty")).unwrap();
+        assert!(empty.hold().is_err());
 
         open().write(lease).unwrap();
         let after_reboot = LeaseFile {
