@@ -84,9 +84,13 @@ DECLARE
     original CONSTANT regnamespace := to_regnamespace(quote_ident(target));
     required CONSTANT text := CASE extension WHEN 'earthdistance' THEN 'cube' END;
     required_schema CONSTANT regnamespace := (SELECT extnamespace FROM pg_extension WHERE extname = required);
+    has_feeds CONSTANT boolean := EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'dujiang_feed_after_ddl');
     staging regnamespace;
 BEGIN
-    IF (extension = ANY (dujiang.allowed_extensions()) AND has_database_privilege(session_user, current_database(), 'CREATE')) IS NOT TRUE THEN
+    IF (extension = ANY (dujiang.allowed_extensions()) AND has_database_privilege(session_user, current_database(), 'CREATE')) IS NOT TRUE
+        -- The caller is an index expression that VACUUM or REINDEX runs (logical/ddl_lock.sql).
+        OR session_user = 'dujiang' AND current_setting('role') = 'none'
+    THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied to create extension "%s"', extension);
     END IF;
     IF (target ~ '^(?!pg_|dujiang)[A-Za-z0-9_]+$' AND has_schema_privilege(current_database(), original::oid, 'CREATE')) IS NOT TRUE THEN
@@ -98,6 +102,10 @@ BEGIN
     END IF;
     IF extension = 'pgaudit' AND NOT EXISTS (SELECT FROM pg_settings WHERE name = 'pgaudit.log') THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'pgaudit is not loaded; first run `dujiang db configure UNIT --set pgaudit.log=ddl`';
+    END IF;
+    -- A change feed would stop, because its tables seem to be missing while their schema is renamed. Other sessions keep the trigger.
+    IF has_feeds THEN
+        ALTER EVENT TRIGGER dujiang_feed_after_ddl DISABLE;
     END IF;
     EXECUTE format('ALTER SCHEMA %1$I RENAME TO dujiang_target; CREATE SCHEMA %1$I', target);
     staging := to_regnamespace(quote_ident(target));
@@ -121,6 +129,9 @@ BEGIN
         PERFORM dujiang.move_extension(required, coalesce(required_schema, original));
     END IF;
     DROP SCHEMA dujiang_staging;
+    IF has_feeds THEN
+        ALTER EVENT TRIGGER dujiang_feed_after_ddl ENABLE;
+    END IF;
     PERFORM dujiang.adapt_extension(extension);
 END
 $$;

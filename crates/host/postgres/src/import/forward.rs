@@ -12,6 +12,7 @@ use super::replaced::{COPIED_SETTINGS, check_replaceable};
 use super::source::{
     OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
 };
+use super::untrusted_code::{check_code, wait_for_open_transactions};
 use crate::dump::check_empty;
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
@@ -159,6 +160,7 @@ impl Import<'_> {
         remote
             .rows("configure the session", WRITER_SETTINGS)
             .await?;
+        Box::pin(check_code(&remote)).await?;
         let mut warnings = Box::pin(check_replicable(&remote)).await?;
         warnings.extend(source_settings(&remote).await?.1);
         warnings.extend(old_readers(&remote).await?);
@@ -200,6 +202,7 @@ impl Import<'_> {
             remote.rows("prepare the source", &claim).await?;
         }
         Box::pin(publish(&remote)).await?;
+        Box::pin(wait_for_open_transactions(&remote)).await?;
 
         let connection = self.source_conninfo()?;
         let dir = self.scratch_dir()?;
@@ -207,6 +210,9 @@ impl Import<'_> {
         let (settings, _) = source_settings(&remote).await?;
 
         let (snapshot, exporter) = self.create_source_slot().await?;
+        // The slot has also waited for prepared transactions, so the schema is now final.
+        Box::pin(check_code(&remote)).await?;
+
         let local = self
             .dump()
             .begin_replacement(replace || is_repeated)

@@ -26,6 +26,7 @@ mod pgoutput;
 mod replaced;
 mod reverse;
 mod source;
+mod untrusted_code;
 
 pub use reverse::ReverseReplication;
 

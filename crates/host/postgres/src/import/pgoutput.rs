@@ -15,6 +15,8 @@ const TYPE_BYTES: usize = 8;
 pub(super) struct PublishedTable {
     /// The table's quoted name, with its schema.
     pub(super) name: String,
+    /// The table's schema and name, in a form that is the same in all versions. Versions quote different keywords.
+    pub(super) key: String,
     /// The SQL expression for the table's own rows, without the rows of tables that inherit from it.
     pub(super) own_rows: String,
     /// The table's columns that are not generated, by quoted name. For a key column, the value is its equality operator
@@ -160,6 +162,11 @@ impl<'a> Decoder<'a> {
         let table = self.tables.get(&oid)?;
         let columns = self.columns.get(&oid)?;
         let first = fields.tuple()?;
+
+        // The receiver would evaluate the default of an omitted column. It rejects an unknown column by itself.
+        if columns.len() < table.columns.len() {
+            return None;
+        }
 
         Some(match kind {
             b'I' => format!("{};", insert_sql(table, columns, &first)),

@@ -2,6 +2,7 @@
 SELECT obstacle FROM (VALUES
     (current_setting('is_superuser') <> 'on', 'the user is not a superuser'),
     (current_setting('server_version_num')::int < 140000, 'it is older than PostgreSQL 14'),
+    (current_setting('restrict_nonsystem_relation_kind', true) IS NULL, 'it lacks the fix for CVE-2024-7348 (update to 14.13, 15.8, 16.4 or later)'),
     (pg_is_in_recovery(), 'it is a standby'),
     (current_setting('wal_level') <> 'logical', 'wal_level is not logical'),
     (current_setting('server_encoding') <> 'UTF8', 'its encoding is not UTF8'),
@@ -22,8 +23,3 @@ FROM pg_extension AS e JOIN pg_depend ON (refclassid, refobjid, deptype) = (e.ta
 JOIN pg_proc AS p ON (p.tableoid, p.oid) = (classid, objid)
 WHERE extname = 'earthdistance' AND prosrc ~ 'cube|earth' AND proconfig IS NULL AND EXISTS (
     SELECT FROM pg_depend WHERE (refclassid, refobjid) = (p.tableoid, p.oid) AND classid <> 'pg_rewrite'::regclass)
--- The way back would repeat their effects.
-UNION ALL SELECT format('%s also fires on a replica (enable it without ALWAYS or REPLICA)', pg_describe_object(tableoid, oid, 0)) FROM (
-    SELECT tableoid, oid FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND tgname <> 'dujiang_seal'
-    UNION ALL SELECT tableoid, oid FROM pg_rewrite WHERE ev_enabled IN ('A', 'R') LIMIT 20
-) AS firing

@@ -4,7 +4,9 @@ SELECT c.oid, c.oid::regclass, relkind = 'p', attname, (
         SELECT format('OPERATOR(%s.=)', opcnamespace::regnamespace)
         FROM pg_index, unnest(indkey::int2[], indclass::oid[]) AS key (number, class) JOIN pg_opclass ON pg_opclass.oid = class
         WHERE indrelid = c.oid AND (indisprimary OR indisreplident) AND number = attnum LIMIT 1
-    ), format_type(atttypid, atttypmod)
+    ), format_type(atttypid, atttypmod),
+    -- Identifies the table on any version.
+    (SELECT ARRAY[nspname, relname] FROM pg_namespace WHERE oid = relnamespace)
 FROM pg_publication AS p JOIN pg_publication_rel ON prpubid = p.oid JOIN pg_class AS c ON c.oid = prrelid
 LEFT JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
 WHERE pubname = '_transfer'

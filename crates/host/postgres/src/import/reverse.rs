@@ -53,6 +53,7 @@ async fn published_tables(
             .entry(field(&row, 0).unwrap_or_default())
             .or_default();
         table.name = field(&row, 1).unwrap_or_default();
+        table.key = field(&row, 6).unwrap_or_default();
         let only = if flag(&row, 2) { "" } else { "ONLY " };
         table.own_rows = format!("{only}{}", table.name);
 
@@ -63,6 +64,27 @@ async fn published_tables(
         }
     }
     Ok(published)
+}
+
+/// The unit's published tables, each with the columns that the table has on the source. A trigger can drop a column on
+/// the unit, and a statement without that column would run the column's default as the source's superuser.
+async fn replayed_tables(
+    unit: &Session,
+    source: &Session,
+) -> Result<BTreeMap<u32, PublishedTable>, PostgresError> {
+    let mut originals = BTreeMap::new();
+    for table in published_tables(source).await?.into_values() {
+        originals.insert(table.key, table.columns);
+    }
+
+    let mut replayed = BTreeMap::new();
+    for (oid, mut table) in published_tables(unit).await? {
+        if let Some(columns) = originals.remove(&table.key) {
+            table.columns = columns;
+            replayed.insert(oid, table);
+        }
+    }
+    Ok(replayed)
 }
 
 /// The sessions through which the agent replays a unit's changes on the source of an import. After an error, this value
@@ -332,7 +354,7 @@ impl Import<'_> {
 
         Ok(ReverseReplication {
             id: self.record.id.clone(),
-            tables: published_tables(&admin).await?,
+            tables: Box::pin(replayed_tables(&admin, &remote)).await?,
             admin,
             remote,
         })

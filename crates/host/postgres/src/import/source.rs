@@ -41,18 +41,19 @@ const TERMINATE_CLIENTS: &str = "
     SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
+/// A query that finds the import's table. The database's owner could create a view of that name, which must not be read.
+const HAS_IMPORT_TABLE: &str = "SELECT FROM pg_namespace AS n JOIN pg_roles AS r ON r.oid = nspowner JOIN pg_class ON relnamespace = n.oid
+    WHERE nspname = 'dujiang' AND rolsuper AND relname = 'import' AND relkind = 'r' AND relowner = nspowner";
+/// SQL that keeps a session from running a view's code. The names of tables come from the unit, and could name views on
+/// the source.
+const RESTRICT_VIEWS: &str = "SELECT set_config(name, 'view, foreign-table', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
+
 /// Whether the import `id` has already created its bookkeeping schema `dujiang` on the source. False if the source has
 /// no such schema, or the schema belongs to another import.
 pub(super) async fn is_claimed(remote: &Session, id: &str) -> Result<bool, PostgresError> {
     let operation = "find the import on the source";
     let own = format!("SELECT FROM dujiang.import WHERE id = {}", literal(id));
-    Ok(remote
-        .exists(
-            operation,
-            "SELECT WHERE to_regclass('dujiang.import') IS NOT NULL",
-        )
-        .await?
-        && remote.exists(operation, &own).await?)
+    Ok(remote.exists(operation, HAS_IMPORT_TABLE).await? && remote.exists(operation, &own).await?)
 }
 
 /// Seals the source of an import, and ends its sessions. Afterwards only superusers can open new sessions, which are
@@ -171,7 +172,7 @@ impl Import<'_> {
         session
             .rows(
                 "configure the session",
-                &format!("{WRITER_SETTINGS}; {OUTPUT_SETTINGS}"),
+                &format!("{WRITER_SETTINGS}; {OUTPUT_SETTINGS}; {RESTRICT_VIEWS}"),
             )
             .await?;
         Ok(session)

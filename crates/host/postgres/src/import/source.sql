@@ -15,6 +15,16 @@ CREATE TABLE dujiang.import (
 GRANT USAGE ON SCHEMA dujiang TO PUBLIC;
 GRANT SELECT ON ALL TABLES IN SCHEMA dujiang TO PUBLIC;
 
+-- CREATE INDEX CONCURRENTLY commits its index before ddl_lock.sql can reject the statement. The index could add code (untrusted_code.rs).
+CREATE FUNCTION dujiang.reject_index() RETURNS event_trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_query() COLLATE "C" ~* 'concurrently' THEN
+        RAISE EXCEPTION '% is rejected while the unit replicates with another', TG_TAG USING ERRCODE = 'object_not_in_prerequisite_state';
+    END IF;
+END
+$$;
+CREATE EVENT TRIGGER dujiang_reject_index ON ddl_command_start WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION dujiang.reject_index();
+
 -- The connection limit does not apply to superusers, so their transactions become read-only.
 CREATE PROCEDURE dujiang.seal(import_id text) LANGUAGE plpgsql AS $$
 BEGIN

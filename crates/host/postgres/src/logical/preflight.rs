@@ -37,29 +37,23 @@ fn abridge(mut findings: Vec<String>) -> Vec<String> {
     findings
 }
 
-/// Describes each table of an extension that has rows which the extension's script has not inserted, such as a
-/// directory in orafce's `utl_file_dir`. A copy runs the script again, and would lack these rows.
+/// Describes each table of an extension that has or had rows, such as a directory in orafce's `utl_file_dir`. A copy
+/// creates the extension again, and would lack these rows. No allowed extension inserts rows in its own script.
 ///
-/// Never call this in a superuser's session on a unit: the application can replace such a table by a view that runs its code.
+/// The check looks only at the size of each table's file. A query on the table would be unsafe in a superuser's session,
+/// because the database's owner can replace the table by a view that runs the owner's code.
 pub(crate) async fn added_extension_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
-    // An extension declares the condition for such rows (PostgreSQL manual, "Extension Configuration Tables").
+    // Without MATERIALIZED, the planner may ask for the size of every table, and wait for each table's lock.
     let list = format!(
-        "SELECT format('SELECT %L FROM %1$s %s LIMIT 1;', c.oid::regclass,
-            (SELECT extcondition[array_position(extconfig, c.oid)] FROM pg_extension WHERE c.oid = ANY (extconfig)))
-         FROM pg_class AS c WHERE relkind = 'r' AND {IS_EXTENSION_RELATION}"
+        "WITH members AS MATERIALIZED (SELECT c.oid FROM pg_catalog.pg_class AS c WHERE relkind = 'r' AND {IS_EXTENSION_RELATION})
+         SELECT oid::regclass FROM members WHERE pg_catalog.pg_relation_size(oid) > 0"
     );
-    let queries: Vec<String> = session.column("list the tables", &list).await?;
-    if queries.is_empty() {
-        return Ok(Vec::new());
-    }
+    let tables: Vec<String> = session.column("check the schema", &list).await?;
 
-    let tables: Vec<String> = session
-        .column("check the schema", &queries.concat())
-        .await?;
     let describe = |table: &String| {
         let table = table.replace(char::is_control, " ");
         format!(
-            "{table} belongs to an extension, and has added rows that cannot be copied (delete them)"
+            "{table} belongs to an extension, and has added rows that cannot be copied (truncate the table)"
         )
     };
     Ok(tables.iter().map(describe).collect())

@@ -103,7 +103,6 @@ async fn check_no_large_objects(session: &Session) -> Result<(), PostgresError> 
 }
 
 /// Fails with [`PostgresError::Diverged`] if a table or a large object was created, or a partition truncated, after the publication.
-/// On a unit, `session` must not be a superuser's.
 pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresError> {
     check_no_large_objects(session).await?;
     if let Some(obstacle) = added_extension_rows(session).await?.pop() {

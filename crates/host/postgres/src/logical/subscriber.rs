@@ -242,9 +242,11 @@ impl LogicalReplication<'_> {
             Some(self.replica.settings.application.as_str()),
         );
 
-        // An apply worker responds to nothing while it waits for a lock or applies a large transaction.
+        // An apply worker responds to nothing while it waits for a lock or applies a large transaction. With the
+        // publisher's own timeouts, a stall of five seconds would also restart the copy of a table from its first row.
         Ok(format!(
-            "{common} tcp_user_timeout=0 options='-c wal_sender_timeout=30s'"
+            "{common} tcp_user_timeout=0 options='-c wal_sender_timeout=30s -c tcp_user_timeout=30s \
+             -c idle_in_transaction_session_timeout=10min'"
         ))
     }
 

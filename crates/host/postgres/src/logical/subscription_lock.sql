@@ -2,7 +2,8 @@
 -- credential files of the host.
 CREATE OR REPLACE FUNCTION dujiang.protect_subscription() RETURNS event_trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF session_user <> 'dujiang' THEN
+    -- Autovacuum runs index expressions in a session of `dujiang`, but as the table's owner.
+    IF session_user <> 'dujiang' OR current_user <> 'dujiang' THEN
         RAISE EXCEPTION 'only the platform can run %', TG_TAG USING ERRCODE = 'insufficient_privilege';
     END IF;
 END

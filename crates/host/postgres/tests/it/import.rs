@@ -30,7 +30,7 @@ use crate::support::{Node, set, settings, temp_dir, wait_for};
 
 /// The password on the test's source server, with the characters that a password file must escape.
 const PASSWORD: &str = "a:b\\c d";
-const CLOSE_FENCE: &str =
+pub(crate) const CLOSE_FENCE: &str =
     "DELETE FROM dujiang.slots; INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')";
 const SLOT_EXISTS: &str =
     "EXISTS (SELECT FROM pg_replication_slots WHERE confirmed_flush_lsn IS NOT NULL)";
@@ -53,15 +53,15 @@ const PUBLIC_PRIVILEGES: &str = "
     GRANT CREATE ON SCHEMA public TO teller";
 
 /// A server whose database `shop` has every kind of object.
-struct PlainServer {
+pub(crate) struct PlainServer {
     installation: Installation,
     dir: PathBuf,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     process: Option<Child>,
 }
 
 impl PlainServer {
-    async fn start(parent: &Path) -> Self {
+    pub(crate) async fn start(parent: &Path) -> Self {
         let mut server = Self {
             installation: Installation::find().unwrap(),
             dir: parent.join("plain"),
@@ -149,7 +149,11 @@ impl PlainServer {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    async fn connect(&self, user: &str, database: &str) -> Result<Client, tokio_postgres::Error> {
+    pub(crate) async fn connect(
+        &self,
+        user: &str,
+        database: &str,
+    ) -> Result<Client, tokio_postgres::Error> {
         let mut config = Config::new();
         config
             .hostaddr(self.address.ip())
@@ -178,7 +182,7 @@ async fn node_with_sidecars(dir: &Path) -> Node {
     Box::pin(node_with(settings)).await
 }
 
-fn import_from(
+pub(crate) fn import_from(
     address: SocketAddr,
     tls: Option<ExternalDatabaseTls>,
     replica: &Replica,
@@ -205,7 +209,7 @@ fn import_from(
 }
 
 #[track_caller]
-fn assert_fails<T: std::fmt::Debug>(result: Result<T, PostgresError>, expected: &str) {
+pub(crate) fn assert_fails<T: std::fmt::Debug>(result: Result<T, PostgresError>, expected: &str) {
     let error = result.unwrap_err().chain();
     assert!(error.contains(expected), "{error}");
 }
@@ -508,7 +512,7 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
 }
 
 /// A primary whose application declares the roles of [`PUBLIC_PRIVILEGES`].
-async fn primary_with_roles(dir: &Path) -> (Node, Renewal) {
+pub(crate) async fn primary_with_roles(dir: &Path) -> (Node, Renewal) {
     let node = node_with_sidecars(dir).await;
     let lease = Box::pin(promote(&node, 1, &set(0, &[]), TTL_LONG_MS)).await;
     node.replica.open_admission().await.unwrap();
@@ -745,6 +749,14 @@ async fn imports_convert_encodings_and_create_allowed_extensions() {
             "ALTER EXTENSION cube ADD TABLE branches",
             "ALTER EXTENSION cube DROP TABLE branches",
             "public.branches belongs to an extension",
+        ),
+        // Planning any query on this table would run the owner's function as the superuser, and fail.
+        (
+            "CREATE TABLE datums AS SELECT 1 AS id; ALTER EXTENSION cube ADD TABLE datums;
+             CREATE FUNCTION trap() RETURNS int IMMUTABLE RETURN 1; CREATE INDEX ON datums ((id + trap()));
+             CREATE OR REPLACE FUNCTION trap() RETURNS int IMMUTABLE RETURN 1 / 0",
+            "DROP FUNCTION trap CASCADE; ALTER EXTENSION cube DROP TABLE datums; DROP TABLE datums",
+            "public.datums belongs to an extension",
         ),
     ] {
         run(&source, &[change]).await;

@@ -18,6 +18,7 @@ mod fixtures;
 mod guard;
 mod host_faults;
 mod import;
+mod import_code;
 mod layering;
 mod lineage;
 mod logical;
