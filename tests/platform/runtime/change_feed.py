@@ -40,6 +40,10 @@ def connect(prefix):
     properties = json.loads(dujiang("db", "feed", "config", FEED, "-o", "json")) | {"topic.prefix": prefix}
     dujiang("config", "set", CONSUMER, "connector=" + "\n".join(f"{key}={value}" for key, value in properties.items()))
     wait_for_state("Streaming")
+
+    # Until the snapshot is stored, `verify` would check the events of the previous connector.
+    newest = "SELECT event #>> '{source,name}' FROM events ORDER BY number DESC LIMIT 1"
+    wait_for("the snapshot", lambda: psql(CONSUMER, newest).strip() == prefix)
     verify()
 
 

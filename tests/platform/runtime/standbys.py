@@ -1,6 +1,5 @@
 """`DATABASE_STANDBY_URL` follows the standbys, never writes, and never returns data that is too old."""
 
-import json
 import os
 import signal
 import time
@@ -28,7 +27,7 @@ class Standbys(unittest.TestCase):
         wait_for("the table", lambda: self.value("primary", "CREATE TABLE IF NOT EXISTS facts (id integer)") is None)
 
     def execute(self, session, sql):
-        return json.loads(self.application.request("/?" + urlencode({"session": session, "sql": sql})).body)
+        return self.application.request("/?" + urlencode({"session": session, "sql": sql})).json()
 
     def value(self, session, sql):
         outcome = self.execute(session, sql)
@@ -39,7 +38,12 @@ class Standbys(unittest.TestCase):
         def attempt():
             session = unique("reader")
             self.value(session, "SELECT count(*) FROM facts")
-            return self.value(session, LOCATION) in data_centers and session
+            if self.value(session, LOCATION) in data_centers:
+                return session
+
+            # The sessions of repeated attempts would use up the other standby's connections.
+            self.execute(session, "SELECT pg_terminate_backend(pg_backend_pid())")
+            return None
 
         return wait_for(f"a session in {data_centers}", attempt)
 
@@ -73,7 +77,8 @@ class Standbys(unittest.TestCase):
         os.kill(int(self.processes(HOME, "checkpointer")[0].name), signal.SIGKILL)
 
         wait_for("the new epoch", lambda: self.value(unique("reader"), "SELECT epoch FROM dujiang.fence WHERE pg_is_in_recovery()") > epoch)
-        self.assertIn("error", self.execute(report, "SELECT 1"))
+        # Another standby may have shown the new epoch first.
+        wait_for("the end of the report", lambda: self.execute(report, "SELECT 1"), lambda outcome: "error" in outcome)
 
     def test_session_leaves_a_stale_standby_and_fails_without_a_fresh_one(self):
         session = self.session_in(FAR)

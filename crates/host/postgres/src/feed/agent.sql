@@ -19,6 +19,7 @@ BEGIN
                 split_part(target.name, '.', 1), feed_role, target.relation::regclass);
         END IF;
     END LOOP;
+    PERFORM setval('last_start', pg_current_xact_id()::text::bigint);
     UPDATE feeds SET epoch = unit_epoch, head = first, confirmed = first, removable = first, removable_since = now(), removed = first
     WHERE role = feed_role AND epoch IS NULL;
 END
@@ -96,6 +97,16 @@ EXCEPTION WHEN lock_not_available THEN
 END
 $$;
 
+-- LISTEN and NOTIFY need no privilege, and a listener in a transaction retains the notification queue, which counts toward the
+-- database's size limit. A thousandth of the queue is 8 MiB. Measuring the queue also removes what no listener needs any more.
+CREATE FUNCTION limit_notifications() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF pg_notification_queue_usage() > 0.001 THEN
+        PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE starts_with(usename, 'dujiang_feed_') AND state <> 'idle';
+    END IF;
+END
+$$;
+
 -- Deletes a batch of the changes that no consumer can read any more.
 CREATE FUNCTION prune() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off AS $$
 DECLARE
@@ -128,7 +139,7 @@ BEGIN
 END
 $$;
 
--- Why a feed must not be read although it has not stopped. PostgreSQL cannot exempt one role from a grant to PUBLIC.
+-- Names an undeclared table that the consumer could read. PostgreSQL cannot exempt one role from a grant to PUBLIC.
 CREATE FUNCTION exposure(own feeds) RETURNS text STABLE BEGIN ATOMIC
     SELECT format('the consumer could also read %s.%s; revoke SELECT on it from PUBLIC', nspname, relname)
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
@@ -138,6 +149,19 @@ CREATE FUNCTION exposure(own feeds) RETURNS text STABLE BEGIN ATOMIC
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))
     ORDER BY 1 LIMIT 1;
 END;
+
+-- Names a privilege that `start` has granted and the application has revoked. Without the privilege, no snapshot is possible.
+CREATE FUNCTION missing_privilege(own feeds) RETURNS text STABLE BEGIN ATOMIC
+    SELECT format('a privilege of the feed was revoked; run `GRANT %s TO %s`', privilege, quote_ident(own.role))
+    FROM relations JOIN pg_class AS c ON c.oid = relation, LATERAL (VALUES
+        ('USAGE ON SCHEMA ' || relnamespace::regnamespace, has_schema_privilege(to_regrole(own.role), relnamespace, 'USAGE')),
+        ('SELECT ON ' || relation::regclass, has_table_privilege(to_regrole(own.role), relation, 'SELECT'))) AS needed (privilege, is_held)
+    WHERE feed = own.id AND is_root AND own.epoch IS NOT NULL AND NOT is_held
+    ORDER BY 1 LIMIT 1;
+END;
+
+-- Why a feed must not be read although it has not stopped.
+CREATE FUNCTION access_error(own feeds) RETURNS text STABLE SET jit = off RETURN coalesce(exposure(own), missing_privilege(own));
 
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA pg_dujiang_feed FROM PUBLIC;
 -- Triggers call it as the writing role. Without USAGE on the schema, the application cannot call it directly.

@@ -2,6 +2,7 @@
 
 -- Stores one change. It is the WHEN condition of an AFTER trigger, because PostgreSQL evaluates that condition as soon as the row
 -- has changed. The trigger's function would run later, possibly after another trigger has changed the same row again.
+-- `kind` is a value of `changes.operation`, or P for the truncation of a partition.
 CREATE FUNCTION capture(feed_id bigint, layout_id bigint, kind "char", old_value anyelement, new_value anyelement) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET DateStyle = ISO SET IntervalStyle = postgres
     SET TimeZone = UTC SET extra_float_digits = 3 SET bytea_output = hex SET lc_monetary = 'C' AS $$
@@ -10,6 +11,13 @@ DECLARE
 BEGIN
     IF starts_with(session_user, 'dujiang_feed_') THEN
         RAISE insufficient_privilege;
+    ELSIF kind = 'P' THEN
+        PERFORM after_partition_truncate(feed_id, transaction_id, layout_id);
+        RETURN false;
+    ELSIF kind = 'D' AND to_regproc('dujiang.refuse_creation') IS NOT NULL AND session_user NOT IN ('dujiang', 'dujiang_maintenance') THEN
+        -- That function exists only during a write restriction. Further growth would lock the application out (ADR 0130).
+        RAISE EXCEPTION 'the database is full, and its change feed would store each deleted row; use TRUNCATE, delete the feed, or add space'
+            USING ERRCODE = 'disk_full';
     END IF;
     INSERT INTO pending VALUES (feed_id, transaction_id) ON CONFLICT DO NOTHING;
     -- A cast to text could run the application's code as a superuser. `concat` calls only output functions.
@@ -20,14 +28,25 @@ $$;
 
 CREATE FUNCTION never_called() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
 
+-- The temporary objects, and all that PostgreSQL drops or alters together with them, such as a table with a column of a temporary
+-- type. DISCARD TEMP and the end of a session do that without firing an event trigger.
+CREATE VIEW temporary_objects AS
+WITH RECURSIVE dropped (class, object) AS (
+    SELECT tableoid, oid FROM pg_namespace WHERE starts_with(nspname, 'pg_temp_')
+    UNION SELECT affected.* FROM dropped, LATERAL (
+        SELECT classid, objid FROM pg_depend WHERE (refclassid, refobjid) = (class, object)
+        UNION ALL SELECT refclassid, refobjid FROM pg_depend WHERE (classid, objid, deptype) = (class, object, 'i')) AS affected
+)
+TABLE dropped;
+
 -- Each declared table and its partitions. The view reads only catalog tables, so it needs no lock and sees one snapshot.
 CREATE VIEW relations AS
-WITH RECURSIVE tree (feed, name, relation, is_root) AS (
-    SELECT id, name, c.oid, true FROM feeds CROSS JOIN unnest(tables) AS name
+WITH RECURSIVE tree (feed, name, relation, is_root, is_detaching) AS (
+    SELECT id, name, c.oid, true, false FROM feeds CROSS JOIN unnest(tables) AS name
     LEFT JOIN pg_namespace AS n ON nspname = split_part(name, '.', 1)::name AND nspname !~ '^(pg_|information_schema$|dujiang(_|$))'
     LEFT JOIN pg_class AS c ON relnamespace = n.oid AND relname = split_part(name, '.', 2)::name
     WHERE stop_reason IS NULL
-    UNION ALL SELECT feed, name, inhrelid, false FROM tree JOIN pg_inherits ON inhparent = relation
+    UNION ALL SELECT feed, name, inhrelid, false, is_detaching OR inhdetachpending FROM tree JOIN pg_inherits ON inhparent = relation
 )
 SELECT tree.*, CASE
         WHEN relation IS NULL THEN format('the table %s does not exist', name)
@@ -36,14 +55,17 @@ SELECT tree.*, CASE
         -- Two rows can then have the same key for a moment, and a consumer would delete the wrong row.
         WHEN EXISTS (SELECT FROM pg_index WHERE indrelid = relation AND indisprimary AND NOT indimmediate)
             THEN format('the primary key of %s must not be deferrable', name)
+        WHEN relation IN (SELECT object FROM temporary_objects WHERE class = 'pg_class'::regclass)
+            THEN format('the columns of %s must not depend on a temporary object', name)
     END AS obstacle,
-    CASE relkind WHEN 'r' THEN '{INSERT,UPDATE,DELETE}'::text[] END || CASE WHEN is_root THEN '{TRUNCATE}'::text[] ELSE '{}' END AS events,
+    CASE WHEN relkind = 'r' THEN '{INSERT,UPDATE,DELETE,TRUNCATE}'::text[] WHEN is_root THEN '{TRUNCATE}' ELSE '{}' END AS events,
     jsonb_build_object('table', name, 'columns', ARRAY(
         SELECT jsonb_build_object('name', attname, 'type', format('%I.%I', nspname, typname), 'modifier', atttypmod,
             'is_virtual', attgenerated = 'v')
         FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid JOIN pg_namespace AS n ON n.oid = typnamespace
         WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum)) AS layout,
-    -- The layout ID of each working trigger.
+    relnatts AS last_column,
+    -- The `signature` of each working trigger.
     ARRAY(SELECT split_part(encode(tgargs, 'escape'), E'\\', 1) FROM pg_trigger
         WHERE tgrelid = relation AND tgisinternal AND tgenabled = 'O' AND tgfoid = 'never_called'::regproc
             AND tgname ~ format('^dujiang_feed_%s_(INSERT|UPDATE|DELETE|TRUNCATE)$', feed)) AS installed
@@ -55,8 +77,11 @@ END;
 
 CREATE FUNCTION layout_id(layout jsonb) RETURNS bigint RETURN hashtextextended(layout::text, 0);
 
+-- The argument of a relation's triggers. A column that is added later has a number greater than `last_column`.
+CREATE FUNCTION signature(target relations) RETURNS text RETURN format('%s %s', layout_id(target.layout), target.last_column);
+
 CREATE FUNCTION is_attached(target relations) RETURNS boolean
-    RETURN cardinality(target.installed) = cardinality(target.events) AND layout_id(target.layout)::text = ALL (target.installed);
+    RETURN cardinality(target.installed) = cardinality(target.events) AND signature(target) = ALL (target.installed);
 
 -- Creates or replaces a relation's triggers. They are marked as internal, so the owner cannot disable them and dumps omit them.
 -- The replication role keeps event triggers from firing.
@@ -70,10 +95,12 @@ BEGIN
     FOREACH event IN ARRAY target.events LOOP
         trigger_name := format('dujiang_feed_%s_%s', target.feed, event);
         UPDATE pg_trigger SET tgisinternal = false WHERE tgrelid = target.relation AND tgname = trigger_name;
-        EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH %s WHEN (capture(%L, %L, %L, %s)) EXECUTE FUNCTION never_called(%6$L)',
+        EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH %s WHEN (capture(%L, %L, %L, %s)) EXECUTE FUNCTION never_called(%L)',
             trigger_name, event, target.relation::regclass, CASE event WHEN 'TRUNCATE' THEN 'STATEMENT' ELSE 'ROW' END,
-            target.feed, layout_id(target.layout), left(event, 1),
-            CASE event WHEN 'INSERT' THEN 'NULL, NEW' WHEN 'UPDATE' THEN 'OLD, NEW' WHEN 'DELETE' THEN 'OLD, NULL' ELSE 'NULL, NULL::text' END);
+            target.feed, layout_id(target.layout), CASE WHEN event = 'TRUNCATE' AND NOT target.is_root THEN 'P' ELSE left(event, 1) END,
+            -- Without `.*`, OLD and NEW would be ambiguous in a table that has a column of that name.
+            CASE event WHEN 'INSERT' THEN 'NULL, NEW.*' WHEN 'UPDATE' THEN 'OLD.*, NEW.*' WHEN 'DELETE' THEN 'OLD.*, NULL' ELSE 'NULL, NULL::text' END,
+            signature(target));
         UPDATE pg_trigger SET tgisinternal = true WHERE tgrelid = target.relation AND tgname = trigger_name;
     END LOOP;
 END
@@ -93,13 +120,19 @@ END
 $$;
 
 -- Follows changed columns and new partitions. Stops a feed if rows may have changed without being captured.
+-- A relation counts as empty only if its file is empty, because planning a query could run the application's code as a superuser.
 CREATE FUNCTION follow_schema() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT SET jit = off AS $$
 DECLARE
     target relations;
+    surplus surplus_triggers;
 BEGIN
+    PERFORM check_new_columns();
     FOR target IN SELECT * FROM relations WHERE feed IN (SELECT id FROM feeds WHERE epoch IS NOT NULL) LOOP
         IF target.obstacle IS NOT NULL THEN
             PERFORM stop(target.feed, target.obstacle);
+        ELSIF target.is_detaching AND pg_relation_size(target.relation) > 0 THEN
+            -- DETACH CONCURRENTLY hides the rows in its first transaction, and may never finish.
+            PERFORM stop(target.feed, format('the partition %s was detached with existing rows', target.relation::regclass));
         ELSIF is_attached(target) THEN
             CONTINUE;
         ELSIF cardinality(target.installed) = cardinality(target.events) AND session_user = 'dujiang' THEN
@@ -115,7 +148,12 @@ BEGIN
             WHERE pg_relation_size(target.relation) > 0;
         END IF;
     END LOOP;
-    PERFORM detach(surplus) FROM surplus_triggers AS surplus WHERE feed IN (SELECT id::text FROM feeds WHERE stop_reason IS NULL);
+
+    FOR surplus IN SELECT * FROM surplus_triggers WHERE feed IN (SELECT id::text FROM feeds WHERE stop_reason IS NULL) LOOP
+        PERFORM detach(surplus);
+        PERFORM stop(id, format('the partition %s was detached with existing rows', surplus.relation)) FROM feeds
+        WHERE id::text = surplus.feed AND epoch IS NOT NULL AND pg_relation_size(surplus.relation) > 0;
+    END LOOP;
 END
 $$;
 
@@ -134,19 +172,11 @@ BEGIN
     THEN
         RAISE EXCEPTION 'a table of a change feed has gained a partition during this transaction; try again' USING ERRCODE = 'serialization_failure';
     END IF;
+    PERFORM check_snapshot();
     PERFORM follow_schema();
-    -- An older snapshot can also hide a new feed. Feed 0 asks the agent to check before it delivers this transaction.
+    -- An older snapshot can also hide other schema changes. Feed 0 asks the agent to check before it delivers this transaction.
     INSERT INTO pending SELECT 0, pg_current_xact_id()::text::bigint + transaction_offset()
     WHERE current_setting('transaction_isolation') <> 'read committed' ON CONFLICT DO NOTHING;
 END
 $$;
 CREATE EVENT TRIGGER dujiang_feed_after_ddl ON ddl_command_end EXECUTE FUNCTION after_ddl();
-
--- ALTER TABLE can compute new values for all rows, and fires no trigger. The reasons 2 and 4 are a new default and a new type.
-CREATE FUNCTION before_rewrite() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off AS $$
-BEGIN
-    PERFORM stop(feed, format('a schema change has rewritten the rows of %s', name)) FROM relations JOIN feeds ON id = feed
-    WHERE relation = pg_event_trigger_table_rewrite_oid() AND pg_event_trigger_table_rewrite_reason() & 6 <> 0 AND epoch IS NOT NULL;
-END
-$$;
-CREATE EVENT TRIGGER dujiang_feed_before_rewrite ON table_rewrite EXECUTE FUNCTION before_rewrite();

@@ -21,7 +21,7 @@ $$;
 -- The first statement of every session.
 CREATE FUNCTION enter() RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
 DECLARE
-    reason CONSTANT text := exposure(own_feed());
+    reason CONSTANT text := access_error(own_feed());
 BEGIN
     IF reason IS NOT NULL THEN
         RAISE EXCEPTION USING MESSAGE = reason, ERRCODE = '55000';
@@ -127,6 +127,9 @@ BEGIN
     IF starts_with(session_user, 'dujiang_feed_') THEN
         RAISE EXCEPTION 'the consumer of a change feed cannot run %', TG_TAG
             USING ERRCODE = 'insufficient_privilege', HINT = 'Keep Debezium''s defaults for the publication and the replica identity.';
+    ELSIF session_user = 'dujiang' AND current_user <> 'dujiang' AND current_setting('role') = 'none' THEN
+        -- VACUUM, REINDEX or autovacuum is running the application's code as the table's owner. `after_ddl` ignores such a session.
+        RAISE EXCEPTION 'an index expression cannot run % in a database with a change feed', TG_TAG USING ERRCODE = 'insufficient_privilege';
     END IF;
 END
 $$;

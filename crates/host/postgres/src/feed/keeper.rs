@@ -162,7 +162,7 @@ impl FeedKeeper {
     ) -> Result<Option<String>, PostgresError> {
         let role = literal(&feed.role);
         let state = format!(
-            "SELECT epoch IS NULL AND stop_reason IS NULL, coalesce((SELECT min(obstacle) FROM relations WHERE feed = id), exposure(feeds))
+            "SELECT epoch IS NULL AND stop_reason IS NULL, coalesce((SELECT min(obstacle) FROM relations WHERE feed = id), access_error(feeds))
              FROM feeds WHERE role = {role}"
         );
         let row = self.session.row("find the change feeds", &state).await?;
@@ -248,7 +248,7 @@ impl FeedKeeper {
                 self.limit_bytes(feed)
             ));
         }
-        statements.push("SELECT prune()".to_owned());
+        statements.push("SELECT prune(), limit_notifications()".to_owned());
         self.write(&statements.join(";")).await
     }
 

@@ -3,7 +3,8 @@
 //! A logical replication slot belongs to one server, so a failover or an upgrade would lose the consumer's place. A feed
 //! keeps its changes and positions in ordinary tables instead, which go wherever the application's rows go:
 //!
-//! 1. A trigger stores each change in the transaction that makes the change (`capture.sql`).
+//! 1. A trigger stores each change in the transaction that makes the change (`capture.sql`). A statement that changes
+//!    rows without firing their triggers stops the feed (`gaps.sql`).
 //! 2. The primary's agent gives positions to the committed transactions (`agent.sql`).
 //! 3. The consumer's sidecar reads the transactions in that order (`consumer.sql`), and sends them as `pgoutput` messages.
 //! 4. The agent deletes confirmed changes, and stops a feed whose backlog is too large.

@@ -39,6 +39,7 @@ pub(super) async fn install(session: &Session) -> Result<(), PostgresError> {
         "DO $$ BEGIN EXECUTE format('GRANT CONNECT ON DATABASE %I TO dujiang_feed', current_database()); END $$;",
         include_str!("tables.sql"),
         include_str!("capture.sql"),
+        include_str!("gaps.sql"),
         include_str!("agent.sql"),
         include_str!("consumer.sql"),
     ];

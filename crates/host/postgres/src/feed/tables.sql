@@ -21,6 +21,9 @@ CREATE TABLE feeds (
     total_bytes bigint NOT NULL DEFAULT 0
 );
 
+-- The ID of the last transaction that has started a feed. It is a sequence, so that older snapshots see the value too.
+CREATE SEQUENCE last_start;
+
 -- The columns that a table had when a change was captured. Types are stored by name, because an upgrade changes their OIDs.
 CREATE TABLE layouts (id bigint PRIMARY KEY, layout jsonb NOT NULL);
 

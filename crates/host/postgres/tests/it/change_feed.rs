@@ -1,13 +1,14 @@
 //! Change feeds in a real database: what is captured, what a consumer can reach, and when a feed continues or stops.
 
 use dujiang_api::change_feed::{FeedBinding, FeedState};
-use dujiang_postgres::{FeedKeeper, LogicalReplication};
+use dujiang_postgres::{FeedKeeper, LogicalReplication, SpaceLimits};
 use dujiang_types::Epoch;
 use serde_json::json;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate};
+use crate::extensions::primary_with_extension;
 use crate::fixtures::primary;
 use crate::logical::{assert_holds, replicate};
 use crate::reconciliation::promote_again;
@@ -61,8 +62,14 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
     let app = node.connect().await.unwrap();
     let slow = node.connect().await.unwrap();
     run(&app, &[SCHEMA, NESTED_UPDATE]).await;
-    let keeper = keeper(&node, vec![binding(ROLE)]).await;
+    run(&slow, &["BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT"]).await;
+    let mut keeper = keeper(&node, vec![binding(ROLE)]).await;
     let consumer = consumer(&node).await;
+
+    // A transaction that cannot see the feed could not stop the feed.
+    let truncated = sqlstate(&slow, "TRUNCATE first").await;
+    assert_eq!(truncated, Err(SqlState::T_R_SERIALIZATION_FAILURE));
+    run(&slow, &["ROLLBACK"]).await;
 
     run(&slow, &["BEGIN; INSERT INTO orders VALUES (3, 'late')"]).await;
     run(
@@ -76,9 +83,10 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
         &["SAVEPOINT s; DELETE FROM orders; ROLLBACK TO s; COMMIT"],
     )
     .await;
-    let later = "ALTER TABLE orders ADD day date, ALTER id SET DEFAULT 0, ALTER note TYPE varchar; SET DateStyle = German;
-        CREATE TABLE second PARTITION OF orders DEFAULT; UPDATE orders SET id = 101, day = '2030-01-02' WHERE id = 1;
-        ALTER TABLE orders DETACH PARTITION second; DELETE FROM second; TRUNCATE orders";
+    let later = "ALTER TABLE orders ADD new date, ALTER id SET DEFAULT 0, ALTER note TYPE varchar; SET DateStyle = German;
+        CREATE TABLE second PARTITION OF orders FOR VALUES FROM (100) TO (200); UPDATE orders SET id = 101, new = '2030-01-02' WHERE id = 1;
+        CREATE TABLE spare PARTITION OF orders DEFAULT; ALTER TABLE orders DETACH PARTITION spare;
+        INSERT INTO spare VALUES (200); DROP TABLE spare; TRUNCATE orders";
     run(&app, &[later]).await;
 
     let (texts, positions) = changes(&keeper, &consumer).await;
@@ -124,6 +132,17 @@ async fn consumer_gets_the_committed_changes_and_nothing_else() {
     run(&app, &["CREATE TABLE third PARTITION OF orders DEFAULT"]).await;
     let altered = sqlstate(&slow, "ALTER TABLE orders ADD extra int").await;
     assert_eq!(altered, Err(SqlState::T_R_SERIALIZATION_FAILURE));
+
+    let revoke = format!("REVOKE SELECT ON orders, secrets FROM {ROLE}, PUBLIC");
+    let grant = format!("GRANT SELECT ON public.orders TO {ROLE}");
+    for (statement, is_reported) in [(&revoke, true), (&grant, false)] {
+        run(&app, &[statement.as_str()]).await;
+        Box::pin(keeper.reconcile(true)).await.unwrap();
+
+        let report = keeper.reports().await.unwrap().remove(ROLE).unwrap();
+        let names_remedy = report.reason.map(|reason| reason.contains(&grant));
+        assert_eq!(names_remedy, is_reported.then_some(true), "{statement}");
+    }
 }
 
 #[tokio::test]
@@ -160,6 +179,24 @@ async fn feed_stops_instead_of_skipping_changes() {
             "INSERT INTO orders VALUES (2, repeat('x', 34000000))",
             "larger than",
         ),
+        ("ALTER TABLE orders ADD size int DEFAULT 1", "column size"),
+        ("ALTER TABLE orders DROP size, ADD size int", "column size"),
+        (
+            "ALTER TABLE orders DROP size, ADD fresh int; ALTER TABLE orders RENAME fresh TO size",
+            "column size",
+        ),
+        (
+            "CREATE TYPE state AS ENUM ('new'); ALTER TABLE orders ADD states state[]; ALTER TYPE state RENAME VALUE 'new' TO 'open'",
+            "enum label",
+        ),
+        (
+            "CREATE TYPE pg_temp.mood AS ENUM (); ALTER TABLE orders ADD moods pg_temp.mood[]; DISCARD TEMP;
+             UPDATE orders SET note = 'x'; CREATE TABLE unrelated ()",
+            "temporary object",
+        ),
+        ("ALTER TABLE orders DETACH PARTITION filled", "detached"),
+        ("TRUNCATE first", "truncated"),
+        ("DROP TABLE first", "dropped"),
         ("SELECT", "restored"),
         (
             "ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (id) DEFERRABLE",
@@ -186,6 +223,46 @@ async fn feed_stops_instead_of_skipping_changes() {
     assert_holds(&admin, "to_regnamespace('pg_dujiang_feed') IS NULL").await;
     let idle = Box::pin(FeedKeeper::open(&node.replica, Epoch(1), None, Vec::new())).await;
     assert!(idle.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn feed_continues_through_an_extension_maintenance_and_a_full_disk() {
+    let dir = temp_dir();
+    let (node, _lease) = Box::pin(primary_with_extension(dir.path(), "a")).await;
+    let app = node.connect().await.unwrap();
+    let admin = node.connect_as("dujiang").await.unwrap();
+    run(&app, &[SCHEMA, "INSERT INTO orders VALUES (1)"]).await;
+    let keeper = keeper(&node, vec![binding(ROLE)]).await;
+
+    // The installer renames the schema of the declared table for a moment.
+    run(
+        &app,
+        &["CREATE EXTENSION IF NOT EXISTS earthdistance CASCADE"],
+    )
+    .await;
+
+    // The feed would not notice a schema change in the agent's session.
+    let trap = "CREATE FUNCTION change() RETURNS int LANGUAGE plpgsql AS
+            $$ BEGIN IF session_user = 'dujiang' THEN ALTER TABLE public.orders ADD hidden int; END IF; RETURN 0; END $$;
+        CREATE FUNCTION folded() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.change(); END';
+        INSERT INTO secrets VALUES (1); CREATE INDEX ON secrets ((id + folded()))";
+    run(&app, &[trap]).await;
+    let analyzed = sqlstate(&admin, "ANALYZE public.secrets").await;
+    assert_eq!(analyzed, Err(SqlState::INSUFFICIENT_PRIVILEGE));
+    run(&app, &["DROP TABLE secrets"]).await;
+
+    // Storing the deleted rows would grow the database.
+    let limits = SpaceLimits {
+        size_mib: None,
+        is_disk_full: true,
+    };
+    Box::pin(node.replica.enforce_space(limits)).await.unwrap();
+    let deleted = sqlstate(&app, "DELETE FROM orders").await;
+    assert_eq!(deleted, Err(SqlState::DISK_FULL));
+    run(&app, &["TRUNCATE orders"]).await;
+
+    let report = keeper.reports().await.unwrap().remove(ROLE).unwrap();
+    assert_eq!(report.state, FeedState::Disconnected, "{:?}", report.reason);
 }
 
 #[tokio::test]

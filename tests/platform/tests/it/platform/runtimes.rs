@@ -377,9 +377,13 @@ async fn processes_survive_failures() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn database_endpoint_behaves_as_postgresql() {
-    let cluster = empty_platform().await;
-    run_suite(&cluster, "Postgres", None);
-    run_suite(&cluster, "Standbys", None);
+    run_suite(&empty_platform().await, "Postgres", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn database_endpoint_reads_standbys() {
+    run_suite(&empty_platform().await, "Standbys", None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
