@@ -42,6 +42,7 @@ pub(crate) const CLONING: &str = "-clone-";
 /// The `application_name` under which a rewound replica streams WAL until it is consistent. Under this name, the
 /// replica does not count for the sync set.
 pub(crate) const REWINDING: &str = "-rewind-";
+const AUTOVACUUM_OFF: &str = "autovacuum = off\n";
 
 /// Writes a replica's PostgreSQL configuration and password files, and detects and reverts manual changes to its
 /// configuration.
@@ -67,12 +68,31 @@ struct WrittenConfig {
     /// The PostgreSQL parameters that the unit's spec sets, by name. They are appended to `postgresql.conf`, where they
     /// override earlier lines.
     custom: BTreeMap<String, String>,
+    /// Whether `postgresql.conf` turns autovacuum off.
+    is_autovacuum_suspended: bool,
     hba: Option<String>,
     /// Whether the last written `postgresql.conf` makes the replica stream WAL from an upstream server.
     is_following: bool,
     /// Every value that this agent process has written for each parameter so far. The running server may still use any
     /// of these values without that being drift.
     values: BTreeSet<(&'static str, String)>,
+}
+
+impl WrittenConfig {
+    /// The whole text of `postgresql.conf`, given the `managed` text and the unit's own parameters.
+    fn main_text(
+        &self,
+        managed: &str,
+        custom: &BTreeMap<String, String>,
+        installation: &Installation,
+    ) -> String {
+        let text = with_custom(managed, custom, installation);
+        if self.is_autovacuum_suspended {
+            text + AUTOVACUUM_OFF
+        } else {
+            text
+        }
+    }
 }
 
 impl ConfigFiles {
@@ -166,7 +186,7 @@ impl ConfigFiles {
             let app = &settings.application;
             let _ = writeln!(hba, "hostssl \"{app}\" \"{app}\" all {AUTH}");
         }
-        let main = with_custom(&managed, &written.custom, installation);
+        let main = written.main_text(&managed, &written.custom, installation);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
         written.main = Some(main);
@@ -218,13 +238,36 @@ impl ConfigFiles {
         let is_changed = written.main.is_some() && written.custom != custom;
         if is_changed {
             self.revert(&written, installation)?;
-            let main = with_custom(&written.managed, &custom, installation);
+            let main = written.main_text(&written.managed, &custom, installation);
             installation.write_private(&self.main(), &main)?;
             written.main = Some(main);
         }
 
         written.custom = custom;
         Ok(is_changed)
+    }
+
+    /// Turns autovacuum off or on again, and returns true if that changed the file. Blocks on the disk.
+    pub(crate) fn suspend_autovacuum(
+        &self,
+        is_suspended: bool,
+        installation: &Installation,
+    ) -> Result<bool, PostgresError> {
+        let mut written = lock(&self.written);
+        written.is_autovacuum_suspended = is_suspended;
+
+        let Some(current) = &written.main else {
+            return Ok(false);
+        };
+        if current.ends_with(AUTOVACUUM_OFF) == is_suspended {
+            return Ok(false);
+        }
+
+        self.revert(&written, installation)?;
+        let main = written.main_text(&written.managed, &written.custom, installation);
+        installation.write_private(&self.main(), &main)?;
+        written.main = Some(main);
+        Ok(true)
     }
 
     /// Locks and returns the log of configuration drift: the changes to protected settings that were not made by the

@@ -65,7 +65,7 @@ impl Replica {
     /// outcome. The other indexes are still reindexed, but the collation stays mismatched.
     pub async fn reindex_collations(&self) -> Result<ReindexOutcome, PostgresError> {
         // One session does everything, so all steps use the same library.
-        let session = self.new_session().await?;
+        let session = self.index_expression_session().await?;
         record_mismatches(&session).await?;
 
         let mut outcome = ReindexOutcome {
@@ -80,6 +80,13 @@ impl Replica {
             let duplicates: String = field(&row, 1).unwrap_or_default();
             match rebuild(&session, &index).await {
                 Ok(()) => outcome.indexes += 1,
+                // If the size check has terminated the session, the restriction names the remedy.
+                Err(error) if error.sqlstate() == Some(&SqlState::ADMIN_SHUTDOWN) => {
+                    return Err(self
+                        .space()
+                        .restriction()
+                        .map_or(error, PostgresError::State));
+                }
                 // The index was dropped meanwhile.
                 Err(error) if is_dropped(&session, &index, &error).await? => {}
                 Err(error) => outcome.obstacles.push(explain(&index, &duplicates, error)?),

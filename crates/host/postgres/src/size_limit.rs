@@ -6,7 +6,8 @@
 //! 1. A check finds 1020 MiB. The database is restricted: it refuses new data, but can be read and emptied.
 //! 2. The application gets around the triggers, for example with large objects. At 1120 MiB, every session that is writing
 //!    is terminated, which removes the files that it has not committed.
-//! 3. If the next check still finds more than 1120 MiB, the application may no longer log in.
+//! 3. If the next check still finds more than 1120 MiB, the application may no longer log in. Autovacuum is suspended too,
+//!    and the agent neither vacuums nor reindexes, because all three run the application's index expressions.
 //!
 //! Each step is undone by the first check that finds the database small enough again.
 
@@ -17,14 +18,17 @@ use dujiang_types::validation::join;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::settings::ROLE_READ_ONLY;
+use crate::settings::{ROLE_AGENT, ROLE_READ_ONLY};
 use crate::space::{SpaceLimits, SpaceStatus, Usage};
-use crate::sql::Session;
+use crate::sql::{ENABLE_AUDIT, Session};
 use crate::write_restriction::{self, Installed, Restriction, terminate};
 
 /// SQL that limits how long a write restriction waits for the running transactions of a table, before it terminates
 /// them.
 const CONFIGURE_SESSION: &str = "SET lock_timeout = '200ms'";
+/// A query that returns a row if more than 8 MiB of notifications are queued. Measuring the queue also removes the
+/// notifications that no listener needs any more.
+const HAS_NOTIFICATION_BACKLOG: &str = "SELECT WHERE pg_notification_queue_usage() > 0.001";
 
 impl Replica {
     /// The database's size, limits and write restriction, as of the last [`Self::enforce_space`]. Does no I/O. Without
@@ -72,6 +76,7 @@ impl Replica {
             let shared = self.session().await?;
             if write_restriction::read(&shared).await? == Installed::Nothing {
                 self.record_space(SpaceStatus::default());
+                self.suspend_autovacuum(false).await?;
                 return Ok(SpaceStatus::default());
             }
         }
@@ -103,7 +108,40 @@ impl Replica {
             *slot = Some(session);
         }
 
+        self.suspend_autovacuum(status.is_closed).await?;
         Ok(status)
+    }
+
+    /// Opens a session for `VACUUM` or `REINDEX`, which run the application's index expressions.
+    ///
+    /// # Errors
+    /// If the database has outgrown its margin, because an expression could write more data at each attempt.
+    pub(crate) async fn index_expression_session(&self) -> Result<Session, PostgresError> {
+        let space = self.space();
+        if space.is_over_margin
+            && let Some(message) = space.restriction()
+        {
+            return Err(PostgresError::State(message));
+        }
+
+        let session = self.new_session().await?;
+        session.rows("configure the session", ENABLE_AUDIT).await?;
+        Ok(session)
+    }
+
+    /// Turns autovacuum off or on again. PostgreSQL still vacuums a database that approaches transaction ID wraparound.
+    async fn suspend_autovacuum(&self, is_suspended: bool) -> Result<(), PostgresError> {
+        let files = self.files.clone();
+        let installation = self.settings.installation.clone();
+        let is_changed = self
+            .run_blocking(move |_| files.suspend_autovacuum(is_suspended, &installation))
+            .await?;
+
+        if is_changed {
+            self.signal_reload()
+                .inspect_err(|_| self.files.drift().needs_reload = true)?;
+        }
+        Ok(())
     }
 
     fn record_space(&self, status: SpaceStatus) {
@@ -175,6 +213,14 @@ impl Replica {
         }
         write_restriction::add_triggers(session).await?;
 
+        // `LISTEN` and `NOTIFY` need no privilege, so readers could otherwise put 8 GiB on a disk that tenants share.
+        if session
+            .exists("read the statistics", HAS_NOTIFICATION_BACKLOG)
+            .await?
+        {
+            terminate(session, &format!("usename = '{ROLE_READ_ONLY}'")).await?;
+        }
+
         // The statements that were running have grown the database until now. That growth does not count toward the margin.
         let mut used = status.used_bytes.unwrap_or_default();
         if stored.is_none() {
@@ -208,7 +254,8 @@ impl Replica {
         }
 
         if status.is_closed {
-            terminate(session, &format!("usename <> '{ROLE_READ_ONLY}'")).await?;
+            let is_writer = format!("usename NOT IN ('{ROLE_AGENT}', '{ROLE_READ_ONLY}')");
+            terminate(session, &is_writer).await?;
         }
 
         Ok(())

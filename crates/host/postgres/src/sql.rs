@@ -36,6 +36,10 @@ pub(crate) const UNLOGGED_STATEMENTS: &str = "SET log_statement = none; SET log_
     SET log_min_duration_statement = -1; SET pg_stat_statements.track = none; SET track_activities = off; \
     SET pgaudit.log = none";
 
+/// pgAudit ignores the agent's sessions, but an index expression can run any statement of the application. This query
+/// restores the unit's audit setting, if the unit has one.
+pub(crate) const ENABLE_AUDIT: &str = "SELECT set_config(name, setting, false) FROM pg_file_settings WHERE name = 'pgaudit.log' ORDER BY seqno";
+
 /// The startup options of the agent's sessions. Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither
 /// can change how the agent's statements run.
 ///

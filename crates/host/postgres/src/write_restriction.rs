@@ -86,7 +86,11 @@ pub(crate) fn store_sql(restriction: Restriction) -> String {
 ///
 /// Migrations and the cleanup after a split are exempt, because they may be what frees the space.
 pub(crate) fn refuse_sql(message: &str) -> String {
-    let is_exempt = format!("session_user IN ('{ROLE_AGENT}', '{ROLE_MAINTENANCE}')");
+    // An index expression is not exempt. It runs as the table's owner, who cannot SET ROLE there (logical/ddl_lock.sql).
+    let is_exempt = format!(
+        "session_user = '{ROLE_MAINTENANCE}'
+            OR session_user = '{ROLE_AGENT}' AND (current_user = '{ROLE_AGENT}' OR current_setting('role') <> 'none')"
+    );
     let raise = format!(
         "RAISE EXCEPTION USING ERRCODE = 'disk_full', MESSAGE = {};",
         literal(message)
@@ -195,13 +199,17 @@ pub(crate) async fn drop_triggers(session: &Session) -> Result<bool, PostgresErr
 /// Terminates the sessions of applications and users, and the autovacuum workers, that satisfy an SQL `condition` on
 /// `pg_stat_activity`. Cancelling the statement would not be enough, because a function can catch a cancellation.
 ///
+/// The agent's sessions that run `VACUUM` or `REINDEX` are included, because they run the application's
+/// index expressions. Their statement identifies these sessions, because an expression can change `application_name`.
+///
 /// A commit that waits for a standby is spared: it writes nothing more, and terminating it would make it visible before
 /// it is replicated.
 pub(crate) async fn terminate(session: &Session, condition: &str) -> Result<(), PostgresError> {
     let sql = format!(
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity
          WHERE backend_type IN ('client backend', 'autovacuum worker') AND wait_event IS DISTINCT FROM 'SyncRep'
-            AND coalesce(usename, '') NOT IN ('{ROLE_AGENT}', '{ROLE_REPLICATION}') AND ({condition})"
+            AND (coalesce(usename, '') NOT IN ('{ROLE_AGENT}', '{ROLE_REPLICATION}') OR query ~ '^(VACUUM|REINDEX) ')
+            AND ({condition})"
     );
 
     for pid in session.column::<i32>("terminate sessions", &sql).await? {

@@ -27,7 +27,7 @@ macro_rules! is_platform_statement {
 }
 
 /// An SQL query for the largest B-tree indexes: the table's name, the index's name, its size, its estimated bloat and
-/// its OID. Sizes are in bytes.
+/// its OID. Sizes are in bytes. Outside `public`, the table's name includes its schema.
 ///
 /// Bloat is the actual size minus the ideal size. The ideal size is one metapage plus leaf pages at fillfactor 90. A
 /// tuple has a 4-byte line pointer, an 8-byte header, 8 more bytes if it has nulls, and its values padded to 8 bytes. A
@@ -45,10 +45,10 @@ macro_rules! index_bloat {
                 ORDER BY relpages DESC, relname LIMIT ",
             $count,
             ")
-            SELECT pg_class.relname, largest.relname, largest.relpages::bigint * 8192,
+            SELECT regexp_replace(indrelid::regclass::text, '^public[.]', ''), largest.relname, largest.relpages::bigint * 8192,
                 greatest(0, largest.relpages - 1 - ceil(largest.reltuples / greatest(1, floor((8192 - 40) * 0.9 / bytes)))) * 8192,
                 indexrelid
-            FROM largest JOIN pg_class ON pg_class.oid = indrelid CROSS JOIN LATERAL (
+            FROM largest CROSS JOIN LATERAL (
                 SELECT 4 + 8 + CASE WHEN max(stanullfrac) > 0 THEN 8 ELSE 0 END
                     + 8 * ceil(sum((1 - stanullfrac) * stawidth) / 8) AS bytes
                 FROM unnest(indkey) WITH ORDINALITY AS part (attribute, place) LEFT JOIN pg_statistic

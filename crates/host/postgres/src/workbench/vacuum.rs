@@ -30,7 +30,7 @@ impl Replica {
     /// # Errors
     /// If any table could not be vacuumed, for example because the table stayed locked. The other tables are vacuumed first.
     pub async fn vacuum(&self, table: Option<&str>, freeze: bool) -> Result<String, PostgresError> {
-        let session = self.new_session().await?;
+        let session = self.index_expression_session().await?;
         session
             .rows("configure the session", VACUUM_SETTINGS)
             .await?;
@@ -79,7 +79,7 @@ impl Replica {
     /// # Errors
     /// At the first index that fails, or for whose copy the database has no room.
     pub async fn rebuild_indexes(&self, table: Option<&str>) -> Result<String, PostgresError> {
-        let session = self.new_session().await?;
+        let session = self.index_expression_session().await?;
         let indexes = format!(
             "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
              WHERE relkind = 'i' AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}) AND NOT indisexclusion AND indrelid IN ({})",

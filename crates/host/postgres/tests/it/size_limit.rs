@@ -75,6 +75,11 @@ impl Database {
         .await;
     }
 
+    async fn check_until_autovacuum_is(&self, value: &str) {
+        let setting = format!("pg_settings WHERE name = 'autovacuum' AND setting = '{value}'");
+        Box::pin(self.check_until("the reload", async |_| self.count(&setting).await == 1)).await;
+    }
+
     async fn run(&self, sql: &str) {
         self.client.batch_execute(sql).await.unwrap();
     }
@@ -194,6 +199,60 @@ async fn full_disk_restricts_a_database_without_a_limit() {
 }
 
 #[tokio::test]
+async fn reader_cannot_retain_notifications_beyond_the_limit() {
+    let dir = temp_dir();
+    let database = Box::pin(Database::new(dir.path())).await;
+    let reader = database.node.connect_as("dujiang_readonly").await.unwrap();
+    for sql in [
+        "SET idle_in_transaction_session_timeout = 0; LISTEN news",
+        "BEGIN",
+    ] {
+        reader.batch_execute(sql).await.unwrap();
+    }
+
+    database
+        .run("SELECT pg_notify('news', n || repeat('x', 7000)) FROM generate_series(1, 1500) AS n")
+        .await;
+    database
+        .check_until(
+            "the end of the reader and the restriction",
+            async |status| reader.is_closed() && !status.is_limit_reached(),
+        )
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "extended: writes 50 MB"]
+async fn index_expression_cannot_grow_a_full_database() {
+    let dir = temp_dir();
+    let database = Box::pin(Database::new(dir.path())).await;
+    let schema = "
+        CREATE FUNCTION grow(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN n; END';
+        CREATE FUNCTION indexed(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN public.grow(n); END';
+        CREATE INDEX ON part (indexed(n));
+        CREATE OR REPLACE FUNCTION grow(n int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO public.big VALUES ('');
+            RETURN n;
+        EXCEPTION WHEN disk_full THEN
+            LOOP PERFORM lo_from_bytea(0, string_agg(sha512(i::text::bytea), '')) FROM generate_series(1, 10000) AS i; END LOOP;
+        END $$";
+    database.run(schema).await;
+    database.run(FILL).await;
+    Box::pin(database.check_until_tables_are_restricted()).await;
+
+    // The expression's `INSERT` is refused, so the expression writes large objects until its session is terminated.
+    let (vacuumed, ()) = tokio::join!(
+        Box::pin(database.node.replica.vacuum(Some("part"), false)),
+        Box::pin(
+            database.check_until("the end of the vacuum", async |status| {
+                status.is_over_margin && database.count("pg_stat_progress_analyze").await == 0
+            })
+        )
+    );
+    assert!(vacuumed.is_err());
+}
+
+#[tokio::test]
 #[ignore = "extended: writes 100 MB"]
 async fn endless_statements_are_terminated() {
     let dir = temp_dir();
@@ -257,8 +316,19 @@ async fn owner_who_evades_the_triggers_is_locked_out() {
     assert!(database.node.connect().await.is_err());
     database.node.replica.write_probe().await.unwrap();
 
+    // Nothing runs the application's index expressions any more.
+    database.check_until_autovacuum_is("off").await;
+    let replica = &database.node.replica;
+    for error in [
+        Box::pin(replica.vacuum(None, false)).await.unwrap_err(),
+        Box::pin(replica.rebuild_indexes(None)).await.unwrap_err(),
+        Box::pin(replica.reindex_collations()).await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("size_mib"), "{error}");
+    }
+
     database.limits = limit(1000);
-    database.check().await;
+    database.check_until_autovacuum_is("on").await;
     let client = database.node.connect().await.unwrap();
     client.batch_execute(FILL).await.unwrap();
     assert_eq!(database.node.replica.drift(), []);
