@@ -9,22 +9,26 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Extension, Path, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_backup::application_files::{self, FileError, FileRepository};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, SpiffeId, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::lock;
 use dujiang_types::units_file::{FILE_BYTES_MAX, FILES_PORT};
+use dujiang_types::validation::join;
 use dujiang_types::{Code, Problem};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout_at};
 
 use crate::cache::ResourceCache;
+use crate::file_quota::{FileQuota, UploadError};
 use crate::shared::Shared;
 
 const LIMITS: Limits = Limits {
@@ -36,6 +40,8 @@ const LIMITS: Limits = Limits {
 };
 /// The most uploads that are in memory at once.
 const UPLOADS_MAX: usize = 4;
+/// The time limit for storing a new file. The SDK waits longer, so that the application receives the agent's error.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(25);
 const BIND_RETRY: Duration = Duration::from_secs(1);
 
 struct Endpoint {
@@ -43,6 +49,9 @@ struct Endpoint {
     /// The repositories that have been used, by name.
     repositories: Mutex<BTreeMap<String, Arc<FileRepository>>>,
     uploads: Semaphore,
+    /// One lock for each application, which is held while a new file is stored and counted.
+    quota_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    host: IpAddr,
 }
 
 /// Serves `GET` and `PUT /v1/files/{sha256}` forever, from the moment at which a repository of this host keeps files.
@@ -70,6 +79,8 @@ pub(crate) async fn serve(
             resources,
             repositories: Mutex::default(),
             uploads: Semaphore::new(UPLOADS_MAX),
+            quota_locks: Mutex::default(),
+            host,
         }));
 
     let address = SocketAddr::new(host, FILES_PORT);
@@ -130,6 +141,66 @@ impl Endpoint {
         }
         allowed
     }
+
+    fn quota_of(&self, application: &str) -> FileQuota {
+        let resources = self.resources.borrow().clone();
+        let mut repositories = Vec::new();
+        for repository in resources.repositories.values() {
+            if repository.spec.keeps_files_of(application) {
+                repositories.push(Object::<BackupRepositorySpec>::clone(repository));
+            }
+        }
+
+        FileQuota {
+            application: application.to_owned(),
+            host: self.host,
+            repositories,
+        }
+    }
+
+    fn quota_lock(&self, application: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = lock(&self.quota_locks);
+        Arc::clone(locks.entry(application.to_owned()).or_default())
+    }
+
+    /// Stores a new file within the application's quota, or repairs the copies of an existing file.
+    async fn store(
+        &self,
+        quota: FileQuota,
+        targets: Vec<Arc<FileRepository>>,
+        name: String,
+        content: Bytes,
+    ) -> Result<(), UploadError> {
+        let deadline = Instant::now() + UPLOAD_TIMEOUT;
+        if application_files::get(&targets, &name).await.is_ok() {
+            let repaired = application_files::put(&targets, &name, &content).await;
+            return repaired.map_err(UploadError::File);
+        }
+
+        let names = join(
+            quota
+                .repositories
+                .iter()
+                .map(Object::<BackupRepositorySpec>::id),
+        );
+        let quota_lock = self.quota_lock(&quota.application);
+        let upload = async move {
+            let guard = quota_lock.lock_owned().await;
+            // The task continues if the application disconnects. The file could otherwise be stored without being counted.
+            let task = tokio::spawn(async move {
+                let _guard = guard;
+                quota.store(&targets, &name, &content).await
+            });
+            task.await
+        };
+
+        match timeout_at(deadline, upload).await {
+            Ok(Ok(result)) => result,
+            _ => Err(UploadError::File(FileError::NotStored(format!(
+                "one of these repositories does not respond: {names}"
+            )))),
+        }
+    }
 }
 
 async fn handle(
@@ -147,6 +218,7 @@ async fn handle(
     }
 
     let result = if is_write {
+        let quota = endpoint.quota_of(peer.name.subject().unwrap_or_default());
         let _permit = endpoint.uploads.acquire().await;
         let content = match to_bytes(body, FILE_BYTES_MAX).await {
             Ok(content) => content,
@@ -154,18 +226,21 @@ async fn handle(
                 return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
             }
         };
-        let stored = application_files::put(&repositories, &name, &content).await;
+        let stored = endpoint.store(quota, repositories, name, content).await;
         stored.map(|()| StatusCode::NO_CONTENT.into_response())
     } else {
         let content = application_files::get(&repositories, &name).await;
-        content.map(Vec::into_response)
+        content.map(Vec::into_response).map_err(UploadError::File)
     };
 
     result.unwrap_or_else(|error| {
         let code = match error {
-            FileError::Name => Code::RequestInvalid,
-            FileError::OneRegion => Code::Rejected,
-            FileError::NotStored(_) | FileError::NoCopy(_) => Code::ArchiveUnavailable,
+            UploadError::QuotaExceeded { .. } => Code::QuotaExceeded,
+            UploadError::File(FileError::Name) => Code::RequestInvalid,
+            UploadError::File(FileError::OneRegion) => Code::Rejected,
+            UploadError::File(FileError::NotStored(_) | FileError::NoCopy(_)) => {
+                Code::ArchiveUnavailable
+            }
         };
         problem_response(&Problem::new(code, error.to_string()))
     })

@@ -19,6 +19,7 @@ mod error;
 mod etcd_admin;
 mod executor;
 mod faults;
+mod file_quota;
 #[cfg(test)]
 mod fixtures;
 mod handle;
