@@ -252,6 +252,64 @@ async fn upgrades_rolls_back_and_finalizes_while_leaders_die() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
+async fn refuses_a_rollback_to_a_version_that_a_unit_has_locked_out() {
+    let platform = Box::pin(setup(ROLLBACK)).await;
+
+    for (locked_out, expected) in [(OLD, NEW), ("0.0.1", OLD)] {
+        let marker = format!("locked out {locked_out} at 1767225600");
+        let digits: Vec<String> = marker.bytes().map(|byte| format!("{byte:02x}")).collect();
+        for database in platform.hosts.world.state().databases.values_mut() {
+            database.schema.applied.insert(25, digits.concat());
+        }
+
+        let id = platform.start(ROLLBACK, OLD).await;
+        let finished = platform
+            .until(&id, &|current| current.status.state.is_finished())
+            .await;
+        let events = format!("{:?}", finished.status.events);
+        assert_eq!(
+            events.contains("cannot use the data"),
+            locked_out == OLD,
+            "{events}"
+        );
+        assert_eq!(platform.versions(), [expected; 3]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn rollback_waits_for_a_silent_primary_unless_forced() {
+    let platform = Box::pin(setup(ROLLBACK)).await;
+    platform.hosts.world.state().schema_error = Some("timed out".to_owned());
+
+    let id = platform.start(ROLLBACK, OLD).await;
+    let names_the_unit = |current: &Operation| {
+        let mut events = current.status.events.iter();
+        events.any(|event| event.reason.contains("does not answer"))
+    };
+    platform.until(&id, &names_the_unit).await;
+    platform.control(&id, "cancel").await;
+    platform
+        .until(&id, &|current| current.status.state.is_finished())
+        .await;
+    assert_eq!(platform.versions(), [NEW; 3]);
+
+    assert!(
+        !platform
+            .hosts
+            .assignment("a")
+            .await
+            .platform
+            .is_version_final
+    );
+
+    let forced = json!({"version": OLD, "force": true});
+    platform.hosts.run(&platform.server, ROLLBACK, forced).await;
+    assert_eq!(platform.versions(), [OLD; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn checks_every_host_first_and_pauses_between_hosts() {
     let platform = Box::pin(setup(UPGRADE)).await;
     let is_finished = |current: &Operation| current.status.state.is_finished();

@@ -93,7 +93,7 @@ BEGIN
         ORDER BY first_entry OFFSET 2000 LIMIT 1
     ));
 
-    -- The totals come from the entries alone, so they do not repeat a mistake of the next statement.
+    -- The totals come from the entries alone, so they do not repeat an error of the next statement.
     INSERT INTO archive_totals AS total
     SELECT of_month, currency, count(*), sum(greatest(-amount_minor, 0)), sum(greatest(amount_minor, 0))
     FROM entries_between(progress.sorted_through + 1, through)
@@ -106,7 +106,7 @@ BEGIN
 
     -- If a posting has one entry of a customer and one internal entry, both share the customer's row.
     WITH batch AS MATERIALIZED (
-        SELECT posting, first_entry, last_entry
+        SELECT posting, first_entry, last_entry, created_at
         FROM postings
         WHERE first_entry > progress.sorted_through AND first_entry <= through
             AND booking_day > previous AND booking_day <= of_month
@@ -126,6 +126,8 @@ BEGIN
     )
     UPDATE archive_months
     SET sorted_through = through,
+        -- The retention of idempotency keys counts from this time, and the closing host's clock may have been behind.
+        closed_at = greatest(closed_at, (SELECT max(created_at) FROM batch)),
         postings = postings + (SELECT count(*) FROM batch),
         state = CASE WHEN through = last_entry THEN 'writing' ELSE state END
     WHERE last_day = of_month;
@@ -321,6 +323,8 @@ BEGIN
         RAISE EXCEPTION 'postings cannot be deleted now: %', obstacle;
     END IF;
 
+    PERFORM lock_out_version_0_1();
+
     doomed := ARRAY(
         SELECT candidate
         FROM (
@@ -329,6 +333,10 @@ BEGIN
         WHERE (candidate).booking_day <= of_month AND is_deletable(candidate, waiting_payers)
     );
     ids := ARRAY(SELECT posting FROM unnest(doomed));
+
+    INSERT INTO archived_keys
+    SELECT key_digest(idempotency_key) FROM unnest(doomed) WHERE idempotency_key IS NOT NULL
+    ON CONFLICT DO NOTHING;
 
     INSERT INTO archived_balances AS known
     SELECT
@@ -418,36 +426,3 @@ BEGIN
     PERFORM set_config('bank.is_archiving', 'off', true);
 END
 $$;
-
--- Version 0.1 does not read the archive, so its statements and its recomputed interest would lack entries. Only that
--- version calls latest_entries(), and only that version accrues interest without setting `floored_until`.
-CREATE OR REPLACE FUNCTION require_unarchived(of_account text)
-RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    IF EXISTS (SELECT FROM public.archived_balances WHERE account = of_account) THEN
-        RAISE EXCEPTION 'the account % has archived entries, which version 0.1 of the bank cannot read', of_account;
-    END IF;
-
-    RETURN true;
-END
-$$;
-
-CREATE OR REPLACE FUNCTION latest_entries(of_account text, through_day date, below_entry bigint, page_size bigint)
-RETURNS SETOF entry_rows
-LANGUAGE sql STABLE AS $$
-    SELECT * FROM public.latest_stored_entries(of_account, through_day, below_entry, page_size)
-    WHERE public.require_unarchived(of_account)
-$$;
-
-CREATE OR REPLACE FUNCTION check_unarchived_accrual()
-RETURNS trigger
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM public.require_unarchived(NEW.account);
-    RETURN NULL;
-END
-$$;
-
-CREATE OR REPLACE TRIGGER deposit_state_unarchived AFTER UPDATE OF exact_minor ON deposit_state
-FOR EACH ROW WHEN (NEW.floored_until IS DISTINCT FROM NEW.until) EXECUTE FUNCTION check_unarchived_accrual();

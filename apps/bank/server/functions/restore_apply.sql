@@ -251,7 +251,7 @@ BEGIN
             )
         );
 
-    -- The key of a posting or a hold lasts as long as its row, so the tombstone never expires.
+    -- The key of a posting or a hold never expires, and neither does its tombstone.
     INSERT INTO dujiang_idempotency (key, request_hash, status, body, created_at)
     SELECT DISTINCT record ->> 'idempotency_key', ''::bytea, 409, operation, timestamptz 'infinity'
     FROM discarded_records

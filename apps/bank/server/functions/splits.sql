@@ -85,7 +85,10 @@ $$;
 -- Deletes the customers that have moved to the other unit, with their accounts. Tables with foreign keys come first.
 CREATE OR REPLACE FUNCTION delete_customers(moved text[])
 RETURNS void
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql
+-- For thousands of keys the planner prefers a scan, and each batch would then read the whole table.
+SET random_page_cost = 1
+AS $$
 DECLARE
     numbers text[] := ARRAY(SELECT account FROM accounts WHERE customer = ANY (moved));
     name text;
@@ -101,6 +104,48 @@ BEGIN
     FOREACH name IN ARRAY ARRAY['identities', 'identity_documents', 'relations', 'kyc_expirations', 'customers'] LOOP
         EXECUTE format('DELETE FROM %I WHERE customer = ANY ($1)', name) USING moved;
     END LOOP;
+END
+$$;
+
+-- Deletes the holders of the next accounts in the lost slots. Returns false if there are no such accounts.
+--
+-- An account number begins with its slot, so one batch changes adjacent pages. In the order of customers, each batch
+-- would change pages all over the unit, and a unit that exceeds its memory would read and write each page many times.
+CREATE OR REPLACE FUNCTION delete_next_holders(pending splits)
+RETURNS boolean
+LANGUAGE plpgsql
+SET enable_sort = off
+AS $$
+DECLARE
+    -- The session's position only skips deleted index entries. Another session can safely begin at the first account.
+    setting CONSTANT text := 'bank.last_account_of_split_' || pending.split;
+    slots int4range;
+    previous text COLLATE "C";
+    through text;
+    holders text[];
+BEGIN
+    FOR slots IN SELECT unnest(pending.lost) LOOP
+        previous := greatest(lpad(lower(slots)::text, 5, '0'), current_setting(setting, true));
+
+        SELECT max(account), array_agg(DISTINCT customer)
+        INTO through, holders
+        FROM (
+            SELECT account, customer
+            FROM accounts
+            WHERE account > previous AND account < lpad(upper(slots)::text, 5, '0')
+            ORDER BY account LIMIT 2000
+        ) AS batch;
+
+        holders := ARRAY(SELECT holder FROM unnest(holders) AS holder WHERE customer_slot(holder) <@ pending.lost);
+
+        IF holders <> '{}' THEN
+            PERFORM delete_customers(holders);
+            PERFORM set_config(setting, through, false);
+            RETURN true;
+        END IF;
+    END LOOP;
+
+    RETURN false;
 END
 $$;
 
@@ -166,6 +211,13 @@ BEGIN
     END IF;
 
     -- First the other unit's customers, with their accounts.
+    IF pending.examined_customer = '' THEN
+        IF delete_next_holders(pending) THEN
+            RETURN true;
+        END IF;
+    END IF;
+
+    -- Then the other unit's remaining customers, who have no account.
     batch := ARRAY(
         SELECT customer
         FROM customers

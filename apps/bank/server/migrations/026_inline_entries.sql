@@ -4,12 +4,13 @@ SET LOCAL lock_timeout = '500ms';
 
 CREATE TABLE ledger_format (
     only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
-    -- Whether the server writes inline entries. In a ledger with history, `dujiang-bank convert` enables them.
+    -- Whether the server writes inline entries. In a ledger of version 0.1, `dujiang-bank convert` enables them.
     is_inline boolean NOT NULL,
     -- The conversion has examined the postings whose first entry has at most this number.
     converted_through bigint NOT NULL DEFAULT 0
 );
-INSERT INTO ledger_format (is_inline) SELECT NOT EXISTS (SELECT FROM postings);
+-- A new database gets all migrations in one transaction. Version 0.1 may still serve any other database, even an empty one.
+INSERT INTO ledger_format (is_inline) SELECT NOT EXISTS (SELECT FROM dujiang_migrations WHERE applied_at <> now());
 
 CREATE FUNCTION credits_own_account(kind text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT kind IN ('transfer_in', 'deposit', 'payment_in')

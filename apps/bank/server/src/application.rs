@@ -97,6 +97,7 @@ impl Application for Bank {
     const NAME: &'static str = "bank";
     const KEY_LOOKUP_SQL: &'static str = "
         SELECT 1 FROM postings WHERE key_digest(idempotency_key) = key_digest($1)
+        UNION ALL SELECT 1 FROM archived_keys WHERE digest = key_digest($1)
         UNION ALL SELECT 1 FROM holds WHERE idempotency_key = $1";
 
     fn caller(claims: &Claims) -> String {

@@ -45,7 +45,7 @@ enum Command {
     /// Converts the ledgers of version 0.1 to the smaller format, while the bank serves requests.
     ///
     /// Audits the local units, converts their payments in small batches, and audits the units again. An interrupted run
-    /// can be repeated. Convert only once the upgrade is final: version 0.1 reads a converted ledger too slowly.
+    /// can be repeated. Convert only once the upgrade is final: a conversion rules out a rollback to 0.1.
     Convert(commands::convert::ConvertArgs),
     /// Verifies or exports the Parquet files of archived months.
     #[command(subcommand)]

@@ -51,6 +51,8 @@ const FROZEN: &[(i32, &str)] = &[
     (29, include_str!("../migrations/029_postings_by_payee.sql")),
     (30, include_str!("../migrations/030_entry_rows.sql")),
     (33, include_str!("../migrations/033_archive.sql")),
+    (34, include_str!("../migrations/034_imports_by_state.sql")),
+    (35, include_str!("../migrations/035_archived_keys.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only
@@ -59,6 +61,7 @@ const FUNCTIONS: &str = concat!(
     // Replacing a view locks it, and requests queue behind that lock. The platform tries again after this timeout.
     "SET LOCAL lock_timeout = '500ms';\n",
     include_str!("../functions/slots.sql"),
+    include_str!("../functions/compatibility.sql"),
     include_str!("../functions/entries.sql"),
     include_str!("../functions/ledger.sql"),
     include_str!("../functions/accounts.sql"),

@@ -169,9 +169,10 @@ fn connection_files(
             continue;
         };
 
+        // If `home` were true, one unreachable replica would fail all units. The caller reports each unit that was not audited.
         units.push(
             json!({"unit": name, "application": database, "host": host, "port": port, "database": database,
-            "role": user, "slots": unit.slots}),
+            "role": user, "slots": unit.slots, "home": false}),
         );
         let versions = json!([{"number": 1, "value": password}]);
         passwords.insert(name, BTreeMap::from([(user, versions)]));

@@ -12,6 +12,7 @@ use dujiang_types::loss::{LossManifest, Row};
 use dujiang_types::{Failure, SlotRange, UnitId};
 use tokio_postgres::types::Json;
 
+use crate::verify::archive::archived_ids;
 use crate::verify::source::{UnitSource, primaries};
 
 /// SQL that selects those record IDs in `$1` that the ledger has.
@@ -328,7 +329,7 @@ fn account_of(record: &LostRecord) -> Option<AccountNumber> {
 }
 
 /// Implements the loss decoder hook: turns a unit's loss manifests into lost records. Marks a record as present if a
-/// current primary has its ID, or the client has repeated the same request under the same key.
+/// current primary or its archive has the record's ID, or the client has repeated the same request under the same key.
 ///
 /// # Errors
 /// If a unit that can have one of the records cannot be read.
@@ -356,6 +357,17 @@ pub async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
         let present_ids: Vec<String> = primary.value("postings", PRESENT_IDS, &[&ids]).await?;
         let present_ids = BTreeSet::from_iter(present_ids);
 
+        // A manifest also lists old postings that a lost transaction has only updated, as the conversion does. The
+        // archive may have deleted such a posting since.
+        let absent: Vec<&Row> = candidates
+            .iter()
+            .filter(|loss| {
+                loss.row.contains_key("posting") && !present_ids.contains(&loss.record.id)
+            })
+            .map(|loss| &loss.row)
+            .collect();
+        let archived = archived_ids(&primary, &absent).await?;
+
         let requests: Vec<Row> = candidates
             .iter()
             .filter_map(|loss| loss.request())
@@ -364,9 +376,10 @@ pub async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
             .value("the idempotency keys", KEY_USES, &[&Json(&requests)])
             .await?;
 
-        for Loss { record, .. } in candidates {
+        for Loss { record, row } in candidates {
             let key_use = is_retried.get(&record.id).copied();
             record.present |= present_ids.contains(&record.id) || key_use == Some(true);
+            record.present |= archived.contains(&value(row, "posting"));
             record.is_key_reused = !record.present && (record.is_key_reused || key_use.is_some());
         }
     }

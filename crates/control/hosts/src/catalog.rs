@@ -104,6 +104,7 @@ impl Catalog {
 
         self.platform = Arc::new(PlatformSummary {
             is_incomplete: cache.is_incomplete(),
+            is_version_final: !cache.is_platform_upgrading(),
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),

@@ -63,6 +63,7 @@ impl Interest {
             }
         }
 
+        interest.is_global |= old.is_platform_upgrading() != catalog.cache.is_platform_upgrading();
         if interest.is_global {
             let before = catalog.collectors.clone();
             catalog.load_platform();

@@ -68,7 +68,7 @@ impl KeySnapshot {
     }
 
     /// The key that scrambles the data copied from one environment into another; `None` if that version of the platform secret
-    /// is gone. With one key for all sources, whoever writes a policy for any source could decode all copies.
+    /// is gone. With one key for all sources, the author of a policy for any source could decode all copies.
     pub(crate) fn masking_key(
         &self,
         from: &Scope,

@@ -12,6 +12,7 @@ mod handlers;
 mod interest;
 mod key_delivery;
 mod keys;
+mod lockouts;
 pub mod placement;
 mod records;
 mod reports;
@@ -38,6 +39,7 @@ use crate::reports::WorkReports;
 use crate::singletons::SingletonController;
 use crate::storage_keys::StorageKeys;
 
+pub use crate::lockouts::Lockouts;
 pub use crate::records::assigned_work;
 pub use crate::reports::work_report;
 pub use crate::storage::s3_gateways;

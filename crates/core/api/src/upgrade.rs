@@ -34,6 +34,9 @@ pub struct UpgradePlatform {
 pub struct RollBackPlatform {
     /// The version to return to.
     pub version: String,
+    /// Whether to roll back although a primary does not confirm that the earlier version can use its data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Makes an upgrade of Dujiang permanent, and migrates the stored records to its format.

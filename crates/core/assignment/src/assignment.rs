@@ -52,6 +52,8 @@ pub struct PlatformSummary {
     pub purged_units: BTreeSet<String>,
     /// Whether hosts must refuse to run a program that they cannot isolate.
     pub is_production: bool,
+    /// Whether no upgrade of the platform awaits its finalization, so that no host can run an earlier version.
+    pub is_version_final: bool,
     /// The platform's timing profile, `fast` or `patient`, which sets the lease durations and timeouts.
     pub timing: TimingProfile,
     /// For each root key, a digest of which versions are active and trusted. A host reports the same digest once the

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use data_encoding::HEXLOWER;
 use dujiang_api::migration::{Migration, replaced_versions};
 use dujiang_types::UnitId;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
@@ -28,6 +29,37 @@ impl SchemaState {
     pub fn has_migration_table(&self) -> bool {
         self.objects
             .contains_key("relation public.dujiang_migrations")
+    }
+
+    /// The earlier versions of the application that can no longer use this database.
+    pub fn lockouts(&self) -> impl Iterator<Item = Lockout> {
+        let checksums = self.applied.values();
+        checksums.filter_map(|checksum| Lockout::parse(checksum))
+    }
+}
+
+/// A database's record that an earlier version of its application cannot use its data.
+///
+/// The record replaces the checksum of a migration that only the earlier version has, because that version verifies
+/// nothing else. The record names the version and the Unix time, as in `locked out 0.1.0 at 1767225600`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Lockout {
+    /// The version that is locked out, such as `0.1.0`.
+    pub version: String,
+    /// When the data first changed irreversibly.
+    pub at: Timestamp,
+}
+
+impl Lockout {
+    /// Decodes a migration's hexadecimal checksum. Returns `None` for an ordinary checksum.
+    fn parse(checksum: &str) -> Option<Self> {
+        let text = String::from_utf8(HEXLOWER.decode(checksum.as_bytes()).ok()?).ok()?;
+        let (version, seconds) = text.strip_prefix("locked out ")?.split_once(" at ")?;
+
+        Some(Self {
+            version: version.to_owned(),
+            at: Timestamp::from_second(seconds.parse().ok()?).ok()?,
+        })
     }
 }
 

@@ -54,6 +54,9 @@ params! {
         pub release: String,
         /// The name of a stage of the pipeline.
         pub stage: String,
+        /// Whether to roll back although a primary does not confirm that the earlier version can use its data.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub force: bool,
     }
     /// Resumes automatic promotion to a stage that was rolled back.
     LiftHold = "lift-hold", |params| target(&params.pipeline), {

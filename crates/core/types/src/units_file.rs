@@ -29,6 +29,9 @@ pub struct UnitsFile {
     /// The port on which the agent of a replica's host stores and returns application files.
     #[serde(default = "default_files_port")]
     pub files_port: u16,
+    /// Whether the agent knows that no upgrade of the platform awaits its finalization.
+    #[serde(default)]
+    pub is_version_final: bool,
     /// The units that have a replica on this host, each with the details for connecting to that replica.
     pub units: Vec<LocalUnit>,
     /// The units of the host's applications that have no replica on this host, and are reached through the gateway.

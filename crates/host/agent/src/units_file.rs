@@ -61,6 +61,7 @@ pub(crate) fn build(
         gateway: host.gateway_url(&dc.gateway),
         mesh,
         files_port: FILES_PORT,
+        is_version_final: resources.platform.is_version_final,
         units,
         remote_units,
         issuers,

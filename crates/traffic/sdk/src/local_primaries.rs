@@ -15,8 +15,10 @@ use crate::startup::{StartError, open_units};
 use crate::units::Unit;
 
 /// Returns a context for each unit whose local replica is the primary, so that a batch tool can run transactions
-/// without serving requests. Creates the schema in an empty database, and skips unreachable databases. Takes the same
-/// files as [`crate::Options`].
+/// without serving requests. Creates the schema in an empty database. Takes the same files as [`crate::Options`].
+///
+/// Fails if a unit whose home is this data center is unavailable, because a tool would otherwise report success without
+/// that unit.
 pub async fn local_primaries<A: Application>(
     app: &A,
     units: &Path,
@@ -39,6 +41,12 @@ pub async fn local_primaries<A: Application>(
             Ok(None) => {}
             Err(error @ MigrationError::Edited { .. }) => {
                 return Err(StartError::Migration(error.to_string()));
+            }
+            Err(failure) if unit.is_at_home() => {
+                return Err(StartError::UnitUnavailable {
+                    unit: unit.name().to_string(),
+                    cause: failure.to_string(),
+                });
             }
             Err(failure) => tracing::warn!(unit = %unit.name(), %failure, "skipping the unit"),
         }

@@ -251,11 +251,12 @@ impl Pool {
         tls: Tls,
         application_name: &str,
     ) -> Self {
+        // Version 0.1 of the SDK has no suffix, so an application's SQL can recognize the sessions of that version.
         let mut config = Config::new();
         config
             .dbname(&entry.database)
             .user(&entry.role)
-            .application_name(application_name)
+            .application_name(format!("{application_name}/sdk"))
             .options(SETTINGS);
 
         let timeouts = Timeouts {

@@ -46,6 +46,9 @@ pub enum StartError {
     /// text names the migration.
     #[error("{0}")]
     Migration(String),
+    /// A batch tool cannot use the database of a unit whose home is this data center.
+    #[error("cannot open {unit} in its home data center: {cause}; see `dujiang status`")]
+    UnitUnavailable { unit: String, cause: String },
     /// The instance cannot listen on its address, for example because another process uses the port.
     #[error("cannot listen on {address}")]
     Listen {

@@ -148,6 +148,7 @@ struct Inner {
 #[derive(Default)]
 struct Table {
     mesh: String,
+    is_version_final: bool,
     units: BTreeMap<UnitId, Arc<Unit>>,
     /// Units of the application without a replica here, each with one of its slots.
     remote_units: BTreeMap<UnitId, Slot>,
@@ -283,6 +284,12 @@ impl Units {
         self.table().mesh.clone()
     }
 
+    /// Whether no upgrade of the platform awaits its finalization. Until then, a failover or a rollback can give a unit
+    /// to the previous version of a built-in application, so the application must keep its data usable for that version.
+    pub fn is_version_final(&self) -> bool {
+        self.table().is_version_final
+    }
+
     pub(crate) fn verifier(&self) -> Option<Arc<Verifier>> {
         self.table().verifier.clone()
     }
@@ -343,6 +350,7 @@ impl Table {
 
         Self {
             mesh: file.mesh,
+            is_version_final: file.is_version_final,
             verifier,
             units: units.collect(),
             remote_units: remote_units.collect(),

@@ -151,7 +151,11 @@ impl Replica<'_> {
                 return Ok(json!(self.world.dependencies(version)));
             }
             Command::Reindex => return Ok(json!(self.reindex()?)),
-            Command::InspectSchema => return Ok(json!(self.database().schema)),
+            Command::InspectSchema => {
+                let error = self.world.schema_error.as_deref();
+                require(error.is_none(), error.unwrap_or_default())?;
+                return Ok(json!(self.database().schema));
+            }
             Command::ListMaskableTables => return Ok(json!(maskable_tables())),
             Command::Restore { .. }
             | Command::RestoreMasked { .. }

@@ -95,6 +95,8 @@ pub struct WorldState {
     pub ignoring_outages: BTreeSet<HostId>,
     /// Whether the hosts lack the space for another copy of a database.
     pub is_disk_full: bool,
+    /// The error with which every request for a database's schema fails.
+    pub schema_error: Option<String>,
     /// The IDs of the backups of buckets, volumes and services that restic fails to read.
     pub damaged_file_backups: BTreeSet<String>,
     /// The health that the members in a data center report, instead of the health that follows from the running hosts.

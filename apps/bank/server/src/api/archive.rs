@@ -113,6 +113,13 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
         }
     }
 
+    if rows.len() > 1 {
+        notes.push(Text::new(
+            "After a split, both units list the files and postings that were archived before the split.",
+            "单元拆分后，两个单元都会列出拆分前已归档的文件和记账笔数。",
+        ));
+    }
+
     let (status, summary) = match incomplete(units) {
         Some(unknown) => (unknown.status, unknown.summary),
         None if has_failed => (
@@ -129,8 +136,8 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
         None => (
             ReportStatus::Ok,
             Text::new(
-                "Every file has passed its last check",
-                "所有文件均已通过最近一次校验",
+                "Every file has passed its last check; each file is checked every 30 days",
+                "所有文件均已通过最近一次校验；每个文件每 30 天校验一次",
             ),
         ),
     };
@@ -142,7 +149,7 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
             column("Month", "月份", false),
             column("State", "状态", false),
             column("Postings", "记账笔数", true),
-            column("Deleted", "已移出数据库", true),
+            column("Only in files", "已移出数据库", true),
             column("Files", "文件数", true),
             column("Bytes", "字节数", true),
         ],

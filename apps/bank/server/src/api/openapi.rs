@@ -92,7 +92,7 @@ fn add_idempotency_key(operation: &mut Operation) {
         .name("Idempotency-Key")
         .parameter_in(ParameterIn::Header)
         .required(Required::True)
-        .description(Some("Unique for each new request; reuse it for retries within 30 days. A later retry may be executed again"))
+        .description(Some("Unique for each new request; reuse it for retries within 30 days. A key that has booked a posting never expires"))
         .build();
     let parameters = operation.parameters.get_or_insert_default();
 

@@ -35,6 +35,10 @@ pub(crate) async fn run(args: ConvertArgs) -> Result<(), Box<dyn Error>> {
         units.extend(data_center.units().await?);
     }
 
+    if !units.iter().all(|unit| unit.units().is_version_final()) {
+        return Err("nothing was converted, because hosts can still run the previous version; run `dujiang platform finalize` first".into());
+    }
+
     if !args.skip_audit {
         let before = audit::run(args.audit.clone()).await;
         before.map_err(|error| {

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
-use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{Failure, IdempotencyRecord, IdempotencyRecords, Outbox, RequestKey};
 use dujiang_types::{Code, Problem};
 use uuid::Uuid;
@@ -27,6 +27,8 @@ pub(crate) const REAPPLIED_TEXT: &str = "booked again after a system recovery";
 pub(crate) enum KeyUse<'a> {
     /// An earlier request with this idempotency key created the given posting.
     Posted(PriorPosting),
+    /// An earlier request with this idempotency key created a posting that has moved to the archive.
+    Archived,
     /// The key has a recorded outcome: a rejection, or another type of request.
     Recorded(IdempotencyRecord<'a>),
 }
@@ -213,6 +215,10 @@ fn replay(
         }
         KeyUse::Recorded(recorded) => return Err(Failure::Rejected(recorded.mismatch())),
         KeyUse::Posted(_) => return Err(Failure::Rejected(RequestKey::reused())),
+        KeyUse::Archived => {
+            let detail = "a request with this key was executed, and its posting has moved to the archive; check the account's statement before you use a new key";
+            return Err(Failure::rejected(BankCode::PostingArchived, detail));
+        }
     };
     Ok(InstructionResult {
         outcome,

@@ -13,11 +13,15 @@ use crate::ledger::posting::PostingKind;
 const POSTINGS_BY_KEY: &str = "
     SELECT idempotency_key, posting, kind, account, to_account, amount_minor, currency, text
     FROM postings WHERE key_digest(idempotency_key) = ANY(ARRAY(SELECT key_digest(unnest($1::text[]))))";
+const ARCHIVED_KEYS: &str = "
+    SELECT key FROM unnest($1::text[]) AS key
+    WHERE EXISTS (SELECT FROM archived_keys WHERE digest = key_digest(key) OFFSET 0)";
 
 /// The earlier uses of a set of idempotency keys: the postings that the keys created, and their recorded outcomes.
 #[derive(Default)]
 pub(crate) struct UsedKeys {
     posted: Vec<Row>,
+    archived: Vec<Row>,
     recorded: IdempotencyRecords,
 }
 
@@ -25,15 +29,18 @@ impl UsedKeys {
     /// Reads the earlier uses of the keys. Lock the requests' accounts first; otherwise a concurrent request can use a
     /// key after this read.
     pub(crate) async fn read(tx: &Transaction, keys: &[&str]) -> Result<Self, Failure> {
-        let [posted, recorded] = tx
+        // The archive can move a key between two statements, so the postings must be read first.
+        let [posted, archived, recorded] = tx
             .batch(&[
                 BoundStatement::new(POSTINGS_BY_KEY, &[&keys]),
+                BoundStatement::new(ARCHIVED_KEYS, &[&keys]),
                 IdempotencyRecords::find(&keys),
             ])
             .await?;
 
         Ok(Self {
             posted,
+            archived,
             recorded: IdempotencyRecords::from_rows(&recorded)?,
         })
     }
@@ -58,6 +65,10 @@ impl UsedKeys {
             used_keys
                 .entry(row.try_get(0)?)
                 .or_insert(KeyUse::Posted(prior));
+        }
+
+        for row in &self.archived {
+            used_keys.entry(row.try_get(0)?).or_insert(KeyUse::Archived);
         }
 
         Ok(used_keys)

@@ -145,6 +145,11 @@ impl Archiver {
             return Ok(false);
         };
 
+        // A deletion locks version 0.1 out, which other hosts may still run.
+        if !unit.units().is_version_final() {
+            return Ok(false);
+        }
+
         unit.write(&Query(BEGIN, &[&i32::from(after_days)])).await?;
         let Some(progress) = unit.read(&Query(NEXT_MONTH, &[])).await?.pop() else {
             return Ok(false);

@@ -18,7 +18,7 @@ const CHUNK_SIZE: i64 = 10_000;
 const POLL_MIN: Duration = Duration::from_secs(2);
 const POLL_MAX: Duration = Duration::from_secs(10);
 /// How long the job sleeps after a chunk, as a multiple of the time that the chunk took. The job thus uses a tenth of a
-/// CPU, which keeps up with the busiest unit.
+/// CPU, which keeps up with the busiest unit. The job does not sleep while nothing is being booked, as after an import.
 const THROTTLE_FACTOR: u32 = 9;
 
 /// Extends the end `$1` of a chunk over the unused entry numbers that follow. A restore can leave billions of unused
@@ -36,12 +36,19 @@ const ADD: &str = "
 /// processing, which can stall.
 pub(crate) async fn run(unit: UnitContext) {
     let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
+    let mut previous_newest = None;
     loop {
         let started = Instant::now();
         match aggregate_entries(&unit, CHUNK_SIZE).await {
             Ok(true) => {
                 poll.after(true);
-                tokio::time::sleep(started.elapsed() * THROTTLE_FACTOR).await;
+
+                let pause = started.elapsed() * THROTTLE_FACTOR;
+                let newest = unit.read(&NewestEntry).await.ok();
+                if newest.is_none() || newest != previous_newest {
+                    tokio::time::sleep(pause).await;
+                }
+                previous_newest = newest;
                 continue;
             }
             Ok(false) => {}
@@ -64,6 +71,16 @@ pub async fn aggregate_entries(unit: &UnitContext, size: i64) -> Result<bool, Fa
     match unit.read(&NextChunk(size)).await? {
         Some(part) => Ok(after_barrier(unit, &AggregateChunk(part)).await?.is_some()),
         None => Ok(false),
+    }
+}
+
+/// Reads the highest committed entry number.
+struct NewestEntry;
+
+impl TransactionBody for NewestEntry {
+    type Output = i64;
+    async fn run(&self, tx: &Transaction) -> Result<i64, Failure> {
+        Ok(*unaggregated_range(tx).await?.end())
     }
 }
 

@@ -25,7 +25,7 @@ const CHUNK_SIZE: i64 = 200_000;
 
 const NUMBERS: &str = "
     SELECT aggregated_through + 1 AS first,
-        coalesce(newest_entry(), 0) AS last
+        coalesce((SELECT entry FROM ledger_end), 0) AS last
     FROM business_day";
 /// Selects the first entry number of each chunk between `$1` and `$2`, for the chunk size `$3`. Every chunk but the
 /// first starts at an existing entry, because a restore can skip billions of numbers.

@@ -32,9 +32,12 @@ macro_rules! page {
 
 /// Reads the open day and allocates `$1` entry numbers. [`PostingWriter::from_rows`] decodes the result.
 pub(crate) const ALLOCATE: &str = page!("");
-/// Like [`ALLOCATE`], and also selects whether any of the idempotency keys `$2` was used before, which is rare.
+/// Like [`ALLOCATE`], and also selects whether any of the idempotency keys `$2` was used before, which is rare. A unit
+/// without archived keys does not compute the digests a second time.
 pub(crate) const ALLOCATE_AND_CHECK_KEYS: &str = page!(
     ", EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
+        OR (SELECT true FROM archived_keys ORDER BY digest LIMIT 1) IS NOT NULL
+            AND EXISTS (SELECT FROM archived_keys WHERE digest = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
         OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[]))))"
 );
 const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))";

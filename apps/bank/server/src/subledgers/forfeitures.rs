@@ -26,7 +26,7 @@ const POSTED: &str = "
     SELECT account, member, branch, product, currency, minor FROM (
         SELECT account, sum(amount_minor)::bigint AS minor FROM forfeiture_differences
         WHERE account > $1 AND account <= $2 AND day <= $3::date GROUP BY account
-    ) AS sums JOIN accounts USING (account)
+    ) AS sums, LATERAL (SELECT member, branch, product, currency FROM accounts WHERE account = sums.account OFFSET 0) AS own
     WHERE minor <> 0 AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'deposits')";
 const ADD: &str = "
     INSERT INTO forfeiture_differences (account, day, amount_minor) VALUES ($1, $2, $3)

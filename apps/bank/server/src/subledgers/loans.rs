@@ -34,10 +34,14 @@ use crate::common::rows::{account_numbers, currency_of, enum_to_text, parse_acco
 const LOANS: usize = 256;
 /// Builds a query for the loans that end-of-day processing has not yet processed for the day `$3`. The argument is a
 /// further SQL condition on the parameters `$1` and `$2`.
+///
+/// `OFFSET 0` forces one lookup per loan. A merge join would read all earlier accounts again for each slice.
 macro_rules! unprocessed {
     ($which:literal) => {
         concat!(
-            "SELECT account FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
+            "SELECT account FROM loan_agreements AS loan,
+                LATERAL (SELECT until, is_recoverable FROM loan_state WHERE account = loan.account OFFSET 0) AS progress,
+                LATERAL (SELECT state, import_id FROM accounts WHERE account = loan.account OFFSET 0) AS own
             WHERE until <= $3 AND drawn_on <= $3 AND (state <> 'closed' OR is_recoverable)
                 AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
                 AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'loans') AND ",

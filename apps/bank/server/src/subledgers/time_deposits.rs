@@ -28,11 +28,16 @@ use crate::ledger::locking::LockedAccounts;
 
 /// Selects the time deposit contracts in effect at the end of the day `$3`, for the accounts in `($1, $2]`. Accounts
 /// that are set aside are included only if `$4` is true.
+///
+/// `OFFSET 0` forces one lookup per deposit. A merge join would read all earlier accounts again for each slice.
 const CONTRACTS: &str = "
     SELECT account, contract, paid_to, member, branch, product, product_version, cohort, opened_on FROM (
         SELECT DISTINCT ON (account) account, contract FROM time_deposits
         WHERE account > $1 AND account <= $2 AND since <= $3::date ORDER BY account, since DESC
-    ) AS latest JOIN accounts USING (account) JOIN payees USING (account)
+    ) AS latest, LATERAL (
+        SELECT paid_to, member, branch, product, product_version, cohort, opened_on, import_id
+        FROM accounts JOIN payees USING (account) WHERE account = latest.account OFFSET 0
+    ) AS own
     WHERE contract IS NOT NULL AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
         AND ($4 OR account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'deposits')) ORDER BY account";
 const PAYEE: &str = "SELECT paid_to FROM payees WHERE account = $1";

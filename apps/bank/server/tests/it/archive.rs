@@ -16,6 +16,11 @@ const MANY_DEPOSITS: &str = "
     SELECT post_pair(jsonb_populate_record(NULL::postings, jsonb_build_object('posting', gen_random_uuid(), 'kind', 'deposit',
         'state', 'completed', 'account', $1::text, 'amount_minor', minor, 'currency', 'CNY', 'text', '')), 'cash', $1, '0001/0001/100101')
     FROM generate_series(1, 300) AS minor";
+/// Deletes the postings of a new unit as the archive does, but without writing files.
+const DELETE_POSTINGS: &str = "
+    INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, delete_after)
+    VALUES ('2026-01-31', 'written', now(), 0, 0, now());
+    SELECT delete_archived_postings('2026-01-31', ARRAY(SELECT posting FROM postings))";
 /// What a restore compares between databases.
 const RESTORE_FACTS: &str = "
     SELECT jsonb_build_array(
@@ -333,14 +338,6 @@ async fn archived_months_read_as_before() {
         bank.world.get(&posting).await.brief(),
         (410, "posting.archived")
     );
-    let admin = bank.world.units[0].postgres.admin().await;
-    let as_version_0_1 = admin
-        .query(
-            "SELECT FROM latest_entries($1, '2025-03-01', 9, 1)",
-            &[&payer],
-        )
-        .await;
-    assert!(format!("{as_version_0_1:?}").contains("has archived entries"));
 
     bank.reports_lost_files().await;
     bank.recomputes_interest().await;
@@ -420,17 +417,71 @@ async fn promotion_does_not_credit_an_archived_transfer_again() {
         .await;
 
     // The payer's unit still reports the transfer, as it does for an old message that was settled late.
-    let delete = "
-        INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, delete_after)
-        VALUES ('2026-01-31', 'written', now(), 0, 0, now());
-        SELECT delete_archived_postings('2026-01-31', ARRAY(SELECT posting FROM postings))";
     let admin = world.units[0].postgres.admin().await;
-    admin.batch_execute(delete).await.unwrap();
+    admin.batch_execute(DELETE_POSTINGS).await.unwrap();
     assert_eq!(value(&world, "SELECT count(*) FROM postings").await, 0);
 
     let time = world.back_up(0).await;
     world.force_promote(time).await;
     assert_eq!(world.balance(&recipient).await, 100);
+}
+
+#[tokio::test]
+async fn tools_do_not_skip_an_unreachable_unit_in_its_home() {
+    let world = World::stopped(1).await;
+    let bank = &world.units[0].bank;
+    let closed_port = 1;
+    bank.write_units("0-16383", "", closed_port);
+
+    let mut command = bank.command(&["archive", "verify"]);
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+        .await
+        .unwrap();
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    assert!(errors.contains("in its home data center"), "{errors}");
+}
+
+#[tokio::test]
+async fn retry_of_an_archived_transfer_is_not_booked_again() {
+    let world = World::new(1).await;
+    let sender = world.account(0, 100, 0).await;
+    let recipient = world.account(0, 0, 0).await;
+    let first = world.transfer("old", &sender, &recipient, 30).await;
+    assert_eq!(first.status, 201);
+
+    let admin = world.units[0].postgres.admin().await;
+    admin.batch_execute(DELETE_POSTINGS).await.unwrap();
+
+    let retry = world.transfer("old", &sender, &recipient, 30).await;
+    assert_eq!(retry.brief(), (410, "posting.archived"));
+    let other = world.transfer("new", &sender, &recipient, 5).await;
+    assert_eq!(other.status, 201);
+    assert_eq!(world.balance(&recipient).await, 35);
+}
+
+#[tokio::test]
+async fn recent_posting_keeps_its_key_whatever_the_business_day() {
+    let world = World::new(1).await;
+    world.account(0, 100, 0).await;
+    let admin = world.units[0].postgres.admin().await;
+
+    // A host whose clock is years behind closes 400 business days. A month without control totals needs no files.
+    let archive = "
+        INSERT INTO closed_days (day, last_entry, closed_at)
+        SELECT day + later, newest_entry(), '2001-01-01' FROM business_day, unnest(ARRAY[0, 400]) AS later;
+        SELECT begin_archive_month(0);
+        SELECT sort_archive_month(last_day) FROM archive_months;
+        DELETE FROM archive_totals;
+        SELECT finish_archive_month(last_day) FROM archive_months;
+        UPDATE archive_months SET delete_after = delete_after - interval '30 days';
+        SELECT delete_archived_postings(last_day, ARRAY(SELECT posting FROM postings)) FROM archive_months";
+    let after_30_days = format!("{:?}", admin.batch_execute(archive).await);
+    assert!(
+        after_30_days.contains("the postings stay until"),
+        "{after_30_days}"
+    );
 }
 
 #[tokio::test]

@@ -88,8 +88,7 @@ async fn conversion_resumes_and_keeps_every_entry_while_customers_pay() {
         .unwrap();
     assert_eq!((first.converted, first.is_last), (2, false));
 
-    let (result, ()) = tokio::join!(bank.convert(&[]), pay(&world, &accounts));
-    let audits = result.unwrap();
+    let (audits, ()) = tokio::join!(bank.convert(&[], 0), pay(&world, &accounts));
     assert_eq!(audits.matches("unit-1: 0 findings").count(), 2, "{audits}");
 
     let after = lines(&admin, "SELECT entries::text FROM entries ORDER BY entry").await;
@@ -126,11 +125,15 @@ async fn conversion_does_not_hide_a_damaged_entry() {
     admin.batch_execute(damage).await.unwrap();
 
     let bank = &world.units[0].bank;
-    let error = bank.convert(&[]).await.unwrap_err();
+    let error = bank.convert(&[], 1).await;
     assert!(error.contains("the first audit failed"), "{error}");
 
-    let error = bank.convert(&["--skip-audit"]).await.unwrap_err();
+    let error = bank.convert(&["--skip-audit"], 1).await;
     assert!(error.contains("does not match its posting"), "{error}");
+
+    bank.set("is_version_final", false.into());
+    let error = bank.convert(&["--skip-audit"], 1).await;
+    assert!(error.contains("platform finalize"), "{error}");
     assert_eq!(number(&admin, INLINE).await, 0);
 }
 

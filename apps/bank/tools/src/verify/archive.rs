@@ -1,12 +1,13 @@
 //! Completes a unit's ledger with the postings that only its archive has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use dujiang_bank_archive::{ArchivedEntry, decode};
 use dujiang_pki::Identity;
 use dujiang_sdk::{Files, StoredFile};
 use dujiang_types::Failure;
+use dujiang_types::loss::Row;
 use dujiang_types::units_file::FILES_PORT;
 use serde::Deserialize;
 use tokio_postgres::config::Host;
@@ -20,6 +21,16 @@ const HAS_ARCHIVE: &str = "SELECT to_regclass('archive_files') IS NOT NULL";
 const FILES: &str = "
     SELECT sha256, key, totals, inherited_through() FROM archive_files
     WHERE month IN (SELECT last_day FROM archive_months WHERE deleted_postings > 0)";
+/// Selects the files that can have one of the postings `$1`, which are rows of a loss manifest.
+const CANDIDATE_FILES: &str = "
+    SELECT sha256, key, totals FROM archive_files JOIN archive_months AS months ON months.last_day = month
+    WHERE deleted_postings > 0 AND EXISTS (
+        SELECT FROM jsonb_to_recordset($1) AS wanted (account text, created_at timestamptz)
+        WHERE created_at <= (SELECT archived_until())
+            AND created_at BETWEEN min_created_at AND closed_at AND account BETWEEN first_account AND last_account
+    )";
+
+type ReadError = Box<dyn Error + Send + Sync>;
 
 /// The references of an incoming payment, in the column `interbank`.
 #[derive(Deserialize)]
@@ -34,42 +45,94 @@ pub(super) async fn add_deleted_postings(
     primary: &Primary,
     ledger: &mut Ledger,
 ) -> Result<(), Failure> {
-    if !primary
-        .value::<bool>("the archive", HAS_ARCHIVE, &[])
-        .await?
-    {
+    if !has_archive(primary).await? {
         return Ok(());
     }
 
     let result = read(primary, ledger).await;
-    result.map_err(|error| {
-        Failure::failed(format!(
-            "cannot read the archive of {}: {error}",
-            primary.unit
-        ))
-    })
+    result.map_err(|error| unreadable(primary, &error))
 }
 
-async fn read(primary: &Primary, ledger: &mut Ledger) -> Result<(), Box<dyn Error + Send + Sync>> {
+/// Returns the IDs of those `postings`, which are rows of a loss manifest, that the unit's archive has. Reads no file for
+/// a posting that is newer than the archive. Fails if a file cannot be read.
+pub(crate) async fn archived_ids(
+    primary: &Primary,
+    postings: &[&Row],
+) -> Result<BTreeSet<String>, Failure> {
+    if !has_archive(primary).await? {
+        return Ok(BTreeSet::new());
+    }
+
+    let result = Box::pin(search(primary, postings)).await;
+    result.map_err(|error| unreadable(primary, &error))
+}
+
+async fn has_archive(primary: &Primary) -> Result<bool, Failure> {
+    primary.value("the archive", HAS_ARCHIVE, &[]).await
+}
+
+fn unreadable(primary: &Primary, error: &ReadError) -> Failure {
+    Failure::failed(format!(
+        "cannot read the archive of {}: {error}",
+        primary.unit
+    ))
+}
+
+fn files_client(primary: &Primary) -> Result<Files, ReadError> {
     let [Host::Tcp(host)] = primary.server.config.get_hosts() else {
         return Err("the replica has no address".into());
     };
-    let files = Files::new(
-        &Identity::from_file(&primary.server.identity)?,
-        host,
-        FILES_PORT,
-    )?;
+
+    let identity = Identity::from_file(&primary.server.identity)?;
+    Ok(Files::new(&identity, host, FILES_PORT)?)
+}
+
+/// Reads the file that a row of `archive_files` describes.
+async fn read_file(
+    files: &Files,
+    row: &tokio_postgres::Row,
+) -> Result<Vec<ArchivedEntry>, ReadError> {
+    let file = StoredFile {
+        sha256: row.try_get("sha256")?,
+        key: row.try_get("key")?,
+    };
+    let Json(totals) = row.try_get("totals")?;
+
+    Ok(decode(files.get(&file).await?, &totals)?)
+}
+
+async fn search(primary: &Primary, postings: &[&Row]) -> Result<BTreeSet<String>, ReadError> {
+    let wanted: BTreeSet<&String> = postings
+        .iter()
+        .filter_map(|row| row.get("posting"))
+        .collect();
+    let files = files_client(primary)?;
+    let candidates = primary
+        .client
+        .query(CANDIDATE_FILES, &[&Json(postings)])
+        .await?;
+
+    let mut found = BTreeSet::new();
+    for row in candidates {
+        for archived in read_file(&files, &row).await? {
+            let id = archived.posting.to_string();
+            if wanted.contains(&id) {
+                found.insert(id);
+            }
+        }
+    }
+
+    Ok(found)
+}
+
+async fn read(primary: &Primary, ledger: &mut Ledger) -> Result<(), ReadError> {
+    let files = files_client(primary)?;
 
     let mut deleted = BTreeMap::<Uuid, Posting>::new();
     for row in primary.client.query(FILES, &[]).await? {
-        let file = StoredFile {
-            sha256: row.try_get(0)?,
-            key: row.try_get(1)?,
-        };
-        let Json(totals) = row.try_get(2)?;
         let inherited_through: i64 = row.try_get(3)?;
 
-        for archived in decode(files.get(&file).await?, &totals)? {
+        for archived in read_file(&files, &row).await? {
             // The files from before a split also have the postings of the other unit.
             let is_own = archived.entry > inherited_through
                 || ledger.accounts.contains_key(archived.ordered_for());

@@ -3,7 +3,7 @@
 //! The checker uses its own queries and none of the bank's posting code. It first waits for cross-unit messages and
 //! interbank responses, because only then does every transfer have both legs.
 
-mod archive;
+pub(crate) mod archive;
 mod clearing;
 mod cross_unit;
 mod discrepancies;

@@ -43,6 +43,35 @@ fn state(record: &LostRecord) -> &'static str {
 }
 
 #[tokio::test]
+async fn posting_of_an_archived_time_is_not_reported_without_reading_its_file() {
+    let ledger = answered("other")
+        + "CREATE FUNCTION archived_until() RETURNS timestamptz RETURN timestamptz '2026-02-01';
+        CREATE TABLE archive_months AS SELECT 1 AS last_day, 1 AS deleted_postings, archived_until() AS closed_at;
+        CREATE TABLE archive_files AS SELECT 1 AS month, 'missing' AS sha256, ''::bytea AS key, jsonb_build_object() AS totals,
+            '0' AS first_account, '9' AS last_account, timestamptz '2026-01-01' AS min_created_at";
+    let postgres = TestPostgres::start().await;
+    let mut request = DecodeRequest {
+        environment: environment(&postgres, &[("0-16383", ledger.as_str())]).await,
+        unit: unit(1),
+        manifests: Vec::new(),
+    };
+
+    for (created_at, expected) in [
+        ("2026-02-15", "Ok(false)"),
+        ("2026-01-15", "cannot read the archive"),
+    ] {
+        let posting = json!({"posting": uuid(1), "kind": "deposit", "account": account(1, 1), "created_at": created_at});
+        let manifest = json!({"unit": "unit-1", "dc": "dc", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 1, "rows": {"postings": [posting]}});
+        request.manifests = vec![serde_json::from_value(manifest).unwrap()];
+
+        let result = Box::pin(decode(&request)).await;
+        let is_present = format!("{:?}", result.map(|losses| losses.records[0].present));
+        assert!(is_present.contains(expected), "{is_present}");
+    }
+}
+
+#[tokio::test]
 async fn request_is_present_only_with_the_same_hash() {
     let ledger = answered("retried")
         + r"INSERT INTO dujiang_idempotency VALUES ('reused', '\x02', 201), ('rejected', '\x01', 422),

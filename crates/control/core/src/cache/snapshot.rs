@@ -149,6 +149,12 @@ impl ResourceCache {
         !self.unreadable.is_empty()
     }
 
+    /// Whether an upgrade of the platform has begun, and is neither finalized nor rolled back.
+    pub fn is_platform_upgrading(&self) -> bool {
+        let version = self.platform_version.as_ref();
+        version.is_some_and(|version| version.target.is_some())
+    }
+
     /// The store keys of the resources of the kinds in `plurals` that exist but cannot be decoded.
     pub fn unreadable_of<'a>(&'a self, plurals: &'a [&str]) -> impl Iterator<Item = &'a String> {
         self.unreadable

@@ -326,9 +326,7 @@ impl Cluster {
 
     /// Whether an upgrade of the platform is not finalized, so that hosts and servers may run the previous version.
     pub fn is_platform_upgrading(&self) -> bool {
-        let cache = self.unguarded_snapshot();
-        let version = cache.platform_version.as_ref();
-        version.is_some_and(|version| version.target.is_some())
+        self.unguarded_snapshot().is_platform_upgrading()
     }
 
     /// Whether a host's agent has reported to this server recently enough for the platform's timing profile. False if

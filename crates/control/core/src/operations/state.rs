@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::error::{ApiResult, rejected};
 
 /// The name of the event that says what a step waits for.
-const WAITING_EVENT: &str = "waiting";
+pub const WAITING_EVENT: &str = "waiting";
 /// Once an operation has this many events, a new reason for waiting replaces the previous reason.
 const EVENTS_MAX: usize = 200;
 

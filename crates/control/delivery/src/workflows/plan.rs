@@ -56,6 +56,11 @@ pub(super) trait RolloutRequest: Params {
     fn preamble(&self) -> ApiResult<String> {
         Ok(String::new())
     }
+
+    /// Whether a rollback continues although a primary does not answer.
+    fn is_forced(&self) -> bool {
+        false
+    }
 }
 
 impl RolloutRequest for Promote {
@@ -90,6 +95,10 @@ impl RolloutRequest for RollBackRelease {
 
     fn names(&self) -> (&str, &str) {
         (&self.release, &self.stage)
+    }
+
+    fn is_forced(&self) -> bool {
+        self.force
     }
 }
 

@@ -353,6 +353,12 @@ async fn advance<P: RolloutRequest>(
             )
             .await;
         }
+        RolloutStep::Expand => {
+            let check = schema::check_lockouts(cluster, &records, params.is_forced());
+            if let Some(reason) = Box::pin(check).await? {
+                return Ok(wait(operation, reason, cluster.now()));
+            }
+        }
         // An older release may not know the current schema.
         RolloutStep::Release if !is_rollback => {
             return release_command::run(ctx, &records, progress, operation).await;

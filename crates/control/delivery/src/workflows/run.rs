@@ -10,7 +10,9 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
-use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, WAITING_EVENT, Workflow, wait,
+};
 use dujiang_hosts::tasks;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
@@ -224,7 +226,7 @@ async fn follow(
     if status
         .events
         .last()
-        .is_some_and(|last| last.name == "waiting")
+        .is_some_and(|last| last.name == WAITING_EVENT)
     {
         status.log(
             "resumed",

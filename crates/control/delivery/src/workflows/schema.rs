@@ -1,6 +1,7 @@
 //! Applies a release's expand or contract migrations to an application's units, with the `fleet` workflow.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
@@ -10,8 +11,10 @@ use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Context, child_operation, wait};
 use dujiang_control_core::{Cluster, admission};
 use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
+use dujiang_hosts::Lockouts;
 use dujiang_release::migrations::{expand_count, remove_replaced};
 use dujiang_release::operation::RolloutProgress;
+use dujiang_release::release::ReleaseSpec;
 use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 use serde_json::json;
@@ -139,6 +142,33 @@ pub(super) async fn migrate(
     progress.migration = Some(child.metadata.name);
 
     Ok(Progress::Waiting)
+}
+
+/// Refuses a rollback if a unit has locked an earlier version out since the running release was created. A rollback has
+/// no canary analysis that would notice the failing requests. An older lockout is harmless, because the previous
+/// release has already run with that lockout. Returns a reason to wait while a primary does not answer.
+pub(super) async fn check_lockouts(
+    cluster: &Arc<Cluster>,
+    records: &Records,
+    is_forced: bool,
+) -> ApiResult<Option<String>> {
+    let Some(running) = records.running() else {
+        return Ok(None);
+    };
+
+    let lockouts = Lockouts::read(cluster, &[records.application()?]).await?;
+    for (unit, lockout) in &lockouts.found {
+        let release = cluster.require::<ReleaseSpec>(running).await?;
+        if Some(lockout.at) >= release.metadata.created_at {
+            return Err(rejected(format!(
+                "version {} cannot use the data of {unit} any more; if {} has a later version, promote that release instead",
+                lockout.version,
+                records.release.name()
+            )));
+        }
+    }
+
+    Ok(lockouts.reason_to_wait(is_forced))
 }
 
 /// The phase of each of an application's units, such as initializing or serving. Empty if the application has no

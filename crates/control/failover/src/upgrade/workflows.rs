@@ -3,15 +3,20 @@
 //! Neither has an undo. A failure or a cancellation leaves each host on one of two versions that work together, and either
 //! workflow continues from there.
 
+use std::sync::Arc;
+
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::platform::Application;
 use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform, UpgradeProgress};
+use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{
-    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow, recorded,
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow, recorded, wait,
 };
+use dujiang_hosts::Lockouts;
 use dujiang_workflow::{Progress, Step};
 
 use super::{hosts, preflight, record};
@@ -146,8 +151,34 @@ pub(super) enum RollbackStep {
     Hosts,
 }
 
-/// The workflow that returns all hosts to the version before an unfinalized upgrade. A rollback has no preflight
-/// checks, because it is needed when the platform is not healthy.
+/// Fails if a unit has locked out the version to which the rollback returns. Returns a reason to wait while a primary
+/// does not answer.
+async fn check_lockouts(
+    cluster: &Arc<Cluster>,
+    params: &RollBackPlatform,
+) -> ApiResult<Option<String>> {
+    // An application that runs a release or an image does not change its version together with the platform.
+    let cache = cluster.unguarded_snapshot();
+    let mut applications: Vec<&Application> = cache.applications.values().collect();
+    applications.retain(|application| {
+        application.spec.release.is_none() && application.spec.image.is_none()
+    });
+
+    let version = &params.version;
+    let lockouts = Lockouts::read(cluster, &applications).await?;
+    for (unit, lockout) in &lockouts.found {
+        if lockout.version == *version {
+            return Err(rejected(format!(
+                "version {version} cannot use the data of {unit} any more; complete the upgrade with `dujiang platform upgrade` and `dujiang platform finalize`"
+            )));
+        }
+    }
+
+    Ok(lockouts.reason_to_wait(params.force))
+}
+
+/// The workflow that returns all hosts to the version before an unfinalized upgrade. A rollback has no health checks,
+/// because it is needed when the platform is not healthy.
 pub(super) struct RollbackWorkflow;
 
 impl Workflow for RollbackWorkflow {
@@ -202,10 +233,22 @@ impl Workflow for RollbackWorkflow {
         let mut platform = record::read(&ctx.cluster).await?;
         match step {
             RollbackStep::Begin => {
+                if let Some(reason) = Box::pin(check_lockouts(&ctx.cluster, params)).await? {
+                    return Ok(wait(operation, reason, ctx.cluster.now()));
+                }
+
                 *state = Some(hosts::begin(params.version.clone()));
                 platform.value.upgraded_at = None;
             }
             RollbackStep::Hosts => {
+                // A host that still runs the new version can change a unit's data during the rollback.
+                if recorded(state)?.host.is_none()
+                    && !operation.status.paused
+                    && let Some(reason) = Box::pin(check_lockouts(&ctx.cluster, params)).await?
+                {
+                    return Ok(wait(operation, reason, ctx.cluster.now()));
+                }
+
                 if Box::pin(hosts::advance(ctx, operation, recorded(state)?)).await?
                     == Progress::Waiting
                 {

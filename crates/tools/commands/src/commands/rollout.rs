@@ -49,7 +49,13 @@ enum Command {
     Promote(Target),
     /// Abort the rollout in progress, or else return to the stage's previous release
     #[command(after_help = "Example:\n  dujiang rollout undo hello --stage production")]
-    Undo(Target),
+    Undo {
+        #[command(flatten)]
+        target: Target,
+        /// Roll back although a primary does not confirm that the earlier version can use its data
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,7 +75,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     | Command::Pause(target)
     | Command::Resume(target)
     | Command::Promote(target)
-    | Command::Undo(target)) = &args.command;
+    | Command::Undo { target, .. }) = &args.command;
     let Target {
         pipeline,
         stage,
@@ -151,11 +157,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 }))
                 .await
             }
-            (Command::Undo(_), Some(_)) => abort(client, &active, options).await,
-            (Command::Undo(_), None) => {
+            (Command::Undo { .. }, Some(_)) => abort(client, &active, options).await,
+            (Command::Undo { force, .. }, None) => {
                 let stage = named_stage()?;
                 let release = previous_release(client, pipeline.as_str(), &stage).await?;
-                start(OperationSpec::new(&RollBackRelease { release, stage })).await
+                start(OperationSpec::new(&RollBackRelease {
+                    release,
+                    stage,
+                    force: *force,
+                }))
+                .await
             }
             (Command::Pause(_) | Command::Promote(_), None) => Err(none()),
         }

@@ -129,10 +129,13 @@ async fn shutdown_drains_in_flight_requests() {
     );
 
     (&mut shop.task).await.unwrap();
-    assert!(
-        TcpStream::connect(shop.address).await.is_err(),
-        "the listener is closed"
-    );
+
+    // A child process that another test is starting has a copy of the socket until the child calls `exec`.
+    let address = shop.address;
+    dujiang_sdk::testing::wait_for("the listener is closed", || async move {
+        TcpStream::connect(address).await.err().map(drop)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -48,9 +48,9 @@ async fn database_log_includes_sampled_trace_id() {
             .filter_map(|line| line.split_once("] ")?.1.strip_prefix(state));
         entry.filter(|entry| entry.contains("ERROR:  ")).collect()
     };
-    let divided = "shop app@app ERROR:  division by zero";
+    let divided = "shop/sdk app@app ERROR:  division by zero";
     assert_eq!(about("22012 "), [&format!("{TRACE} {divided}"), divided]);
 
-    let rejected = "shop app@app ERROR:  epoch 2 was requested, but the fence is at 1";
+    let rejected = "shop/sdk app@app ERROR:  epoch 2 was requested, but the fence is at 1";
     assert_eq!(about("DJ001 "), [format!("{TRACE} {rejected}")]);
 }

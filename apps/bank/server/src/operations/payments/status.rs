@@ -118,6 +118,7 @@ pub(crate) fn reason(code: &str) -> &'static str {
         Some(BankCode::NameMismatch) => "BE01",
         Some(BankCode::DebtorBankInvalid) => "RC03",
         Some(BankCode::CreditorBankInvalid) => "RC04",
+        Some(BankCode::PostingArchived) => "AM05",
         None if code == Code::Forbidden.as_str() => "AG01",
         None if code == Code::IdempotencyKeyReused.as_str() => "AM05",
         _ => "NARR",

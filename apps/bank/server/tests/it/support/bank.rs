@@ -57,7 +57,7 @@ impl Bank {
 
     /// Replaces the units file as the agent does.
     pub(crate) fn write_units(&self, slots: &str, mesh: &str, database_port: u16) {
-        let file = serde_json::json!({"dc": "a", "mesh": mesh, "units": [{
+        let file = serde_json::json!({"dc": "a", "mesh": mesh, "is_version_final": true, "units": [{
             "unit": self.name, "application": DATABASE, "host": "127.0.0.1", "port": database_port,
             "database": DATABASE, "role": DATABASE, "slots": [slots]}], "issuers": {DATABASE: super::tokens::ISSUER.entry()}});
         dujiang_service::files::write_json(&self.units, &file).unwrap();
@@ -159,10 +159,10 @@ impl Bank {
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
         let secret = self.dir.join("secret");
         wait_for("the unit's database answers", || async {
-            dujiang_sdk::local_primaries(application, &self.units, &secret, &identity)
-                .await
-                .unwrap()
-                .pop()
+            match dujiang_sdk::local_primaries(application, &self.units, &secret, &identity).await {
+                Err(dujiang_sdk::StartError::UnitUnavailable { .. }) => None,
+                result => result.unwrap().pop(),
+            }
         })
         .await
     }
@@ -239,24 +239,27 @@ impl Bank {
         .await
     }
 
-    /// Runs `dujiang-bank convert`. Returns stdout after a success, and otherwise stderr.
-    pub(crate) async fn convert(&self, args: &[&str]) -> Result<String, String> {
-        wait_for("the conversion ends", || async {
+    /// Runs `dujiang-bank convert`, and asserts its exit code. Returns stdout followed by stderr.
+    pub(crate) async fn convert(&self, args: &[&str], expected_code: i32) -> String {
+        let (code, text) = wait_for("the conversion ends", || async {
             let mut command = self.command(&[&["convert"], args].concat());
             let output = tokio::task::spawn_blocking(move || command.output().unwrap())
                 .await
                 .unwrap();
-            if output.status.success() {
-                return Some(Ok(String::from_utf8(output.stdout).unwrap()));
-            }
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            eprintln!("{text}");
 
             // On a busy machine, a connection or a statement of an audit can time out.
-            let error = String::from_utf8(output.stderr).unwrap();
-            eprintln!("{error}");
-            let is_final = error.contains("found discrepancies") || error.contains("has stopped");
-            is_final.then_some(Err(error))
+            let is_final = output.status.success()
+                || text.contains("found discrepancies")
+                || text.contains("platform finalize")
+                || text.contains("has stopped");
+            is_final.then_some((output.status.code(), text))
         })
-        .await
+        .await;
+
+        assert_eq!(code, Some(expected_code), "{text}");
+        text
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

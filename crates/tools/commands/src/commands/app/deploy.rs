@@ -207,7 +207,11 @@ pub(super) async fn wait_for(
 
 /// Builds the request that rolls an application back to its previous release, using the pipeline that produced the
 /// running release. Fails if there is no previous release.
-pub(super) async fn rollback(client: &Client, name: &AppId) -> Result<OperationSpec, Failure> {
+pub(super) async fn rollback(
+    client: &Client,
+    name: &AppId,
+    force: bool,
+) -> Result<OperationSpec, Failure> {
     let no_previous = || {
         Failure::rejected(format!("{name} has no previous release"))
             .hint("deploy the version that you need")
@@ -235,5 +239,6 @@ pub(super) async fn rollback(client: &Client, name: &AppId) -> Result<OperationS
             .and_then(|state| state.previous.clone())
             .ok_or_else(no_previous)?,
         stage: stage.name.clone(),
+        force,
     }))
 }

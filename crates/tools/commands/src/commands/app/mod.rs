@@ -83,6 +83,9 @@ enum Command {
         /// The application
         #[arg(value_name = "APPLICATION")]
         name: AppId,
+        /// Roll back although a primary does not confirm that the earlier version can use its data
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         options: StartOptions,
     },
@@ -170,8 +173,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             };
             context.block_on(build_and_roll_out(&deployment, dir))
         }
-        Command::Rollback { name, options } => {
-            let spec = context.block_on(deploy::rollback(&context.client()?, name))?;
+        Command::Rollback {
+            name,
+            force,
+            options,
+        } => {
+            let spec = context.block_on(deploy::rollback(&context.client()?, name, *force))?;
             operations::start(&spec, options, context)
         }
         Command::Drill(args) => drill::run(args, context),

@@ -34,7 +34,13 @@ Examples:
     Upgrade(upgrade::UpgradeArgs),
     /// Return to the version before an upgrade that is not finalized
     #[command(after_help = "Example:\n  dujiang platform rollback")]
-    Rollback(upgrade::RunOptions),
+    Rollback {
+        /// Roll back although a primary does not confirm that the earlier version can use its data
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        options: upgrade::RunOptions,
+    },
     /// Make an upgrade permanent, and migrate the stored records
     #[command(after_help = "Example:\n  dujiang platform finalize")]
     Finalize(upgrade::RunOptions),
@@ -55,7 +61,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Failback(args) => region::fail_back(args, context),
         Command::Status(args) => upgrade::status(args, context),
         Command::Upgrade(args) => upgrade::upgrade(args, context),
-        Command::Rollback(options) => upgrade::roll_back(options, context),
+        Command::Rollback { force, options } => upgrade::roll_back(*force, options, context),
         Command::Finalize(options) => upgrade::finalize(options, context),
     }
 }

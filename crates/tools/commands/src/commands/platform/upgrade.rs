@@ -170,13 +170,17 @@ pub(super) fn upgrade(args: &UpgradeArgs, context: &Context) -> Result<(), Failu
     options.start(&question, &spec, context)
 }
 
-pub(super) fn roll_back(options: &RunOptions, context: &Context) -> Result<(), Failure> {
+pub(super) fn roll_back(
+    force: bool,
+    options: &RunOptions,
+    context: &Context,
+) -> Result<(), Failure> {
     let version = Overview::read(context)?.version.current;
     let question = format!("Return all hosts to dujiang {version}?");
 
     options.start(
         &question,
-        &OperationSpec::new(&RollBackPlatform { version }),
+        &OperationSpec::new(&RollBackPlatform { version, force }),
         context,
     )
 }
