@@ -15,6 +15,9 @@ use dujiang_postgres::with_allowed_extensions;
 use dujiang_types::{DcId, HostId, UnitId};
 use tokio::sync::watch;
 
+/// How many units of a host can be in a transition before the host paces its work.
+const TRANSITIONS_AT_FULL_RATE: usize = 3;
+
 /// The agent's copy of its host's assignment, as of the last watch event. Cloning the cache is cheap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ResourceCache {
@@ -46,6 +49,20 @@ impl From<Assignment> for ResourceCache {
 }
 
 impl ResourceCache {
+    /// The factor, at least 1, by which polls and reports slow down while many units of `host` are in a transition.
+    /// After the loss of a data center, that work would otherwise take the CPU time that the promotions need.
+    pub(crate) fn slowdown(&self, host: &HostId) -> u32 {
+        let transitions = self.units_on(host).filter(|(_, unit)| {
+            matches!(
+                unit.status.phase,
+                Phase::Initializing | Phase::Electing | Phase::Promoting { .. }
+            )
+        });
+
+        u32::try_from(transitions.count().div_ceil(TRANSITIONS_AT_FULL_RATE))
+            .map_or(1, |factor| factor.max(1))
+    }
+
     /// The PostgreSQL parameters of a unit, together with the extensions that the unit's zone allows.
     pub(crate) fn parameters_of(&self, unit: &Unit) -> BTreeMap<String, String> {
         // Admission sets the label on every application outside the built-in environment.
@@ -260,5 +277,26 @@ mod tests {
 
         send(PATCH_EVENT, json!({"hosts": {"own": null}})).unwrap();
         assert!(cache.borrow().is_removed);
+    }
+
+    #[test]
+    fn only_transitions_on_the_host_slow_it_down() {
+        let host = HostId::new("a").unwrap();
+        for (count, dc, phase, factor) in [
+            (3, "a", Phase::Electing, 1),
+            (11, "a", Phase::Electing, 4),
+            (11, "a", Phase::Serving, 1),
+            (11, "b", Phase::Electing, 1),
+        ] {
+            let mut unit = crate::fixtures::unit("u", "app", dc, &[dc], &[]);
+            unit.status.phase = phase;
+
+            let mut assignment = Assignment::default();
+            for number in 0..count {
+                let id: UnitId = format!("unit-{number}").parse().unwrap();
+                assignment.units.insert(id, Arc::new(unit.clone()));
+            }
+            assert_eq!(ResourceCache::from(assignment).slowdown(&host), factor);
+        }
     }
 }

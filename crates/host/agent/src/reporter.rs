@@ -43,6 +43,9 @@ use crate::shared::Shared;
 /// move waits for several reports in a row, so hosts with few replicas, whose reports are small, use a shorter spacing.
 const SPACING_PER_REPLICA: Duration = Duration::from_micros(500);
 const SPACING_MAX: Duration = Duration::from_millis(10);
+/// The most by which the spacing is multiplied while many units are in a transition. Each report carries all replicas,
+/// and each reply causes a call to the guard of every primary.
+const SLOWDOWN_MAX: u32 = 10;
 /// The timeout of a request for a peer's promise. A slower promise would have almost expired on arrival.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of concurrent rounds of promise requests: as many rounds as start before the first round times
@@ -127,6 +130,10 @@ impl Reporter {
             let interval = Duration::from_millis(timing.renew_ms);
             let replicas = u32::try_from(lock(&self.shared.handles).len()).unwrap_or(u32::MAX);
             let spacing = SPACING_MAX.min(SPACING_PER_REPLICA * replicas.max(1));
+
+            // The factor is squared, because the number of reports and the cost of each both grow with the units.
+            let slowdown = self.resources.borrow().slowdown(&self.shared.options.host);
+            let spacing = spacing * slowdown.saturating_pow(2).min(SLOWDOWN_MAX);
 
             loop {
                 tokio::select! {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use dujiang_api::dependency::{DataDependency, DependencyKind, MISSING};
+use dujiang_service::files::FileVersion;
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 
@@ -38,12 +39,23 @@ const EXTENSIONS: &str = "SELECT extname, extversion, CASE WHEN NOT EXISTS (
     LEFT JOIN pg_available_extensions ON name = extname WHERE extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY extname";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a [`PassedProbe`] is used. If a library changes meanwhile, the rules of a move still notice the change.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(1800);
 /// Lets a host run only one dependency probe at a time, because a replica has one directory for probes and each probe
 /// runs `initdb`.
-static PROBING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static PROBING: tokio::sync::Mutex<Option<PassedProbe>> = tokio::sync::Mutex::const_new(None);
+
+/// The host's last probe that found no change. An upgrade of a fleet asks the same question twice for each unit.
+struct PassedProbe {
+    /// The candidate's server program, the version of that file, and the database's dependencies.
+    question: (PathBuf, Option<FileVersion>, Vec<Found>),
+    answer: Vec<DataDependency>,
+    at: Instant,
+}
 
 /// A dependency of the database, with the details that a probe needs to find the version that another PostgreSQL
 /// installation would provide.
+#[derive(Clone, PartialEq)]
 struct Found {
     dependency: DataDependency,
     /// The locale, if the dependency is an ICU collation. Other collations need no probe, because all installations on
@@ -58,7 +70,26 @@ impl Replica {
     /// orders, so the mismatch must outlast a return to a replica with the old library.
     pub async fn inspect_dependencies(&self) -> Result<Vec<DataDependency>, PostgresError> {
         let session = self.new_session().await?;
-        let found = read(&session).await?;
+        self.inspect_dependencies_in(&session).await
+    }
+
+    /// Inspects the dependencies in `session`. Returns true if a version does not match, or if the inspection fails.
+    pub(crate) async fn may_have_mismatch(&self, session: &Session) -> bool {
+        match self.inspect_dependencies_in(session).await {
+            Ok(dependencies) => dependencies.iter().any(DataDependency::is_mismatched),
+            Err(error) => {
+                tracing::warn!(unit = %self.settings.unit, error = error.chain(), "cannot inspect the database's dependencies");
+                true
+            }
+        }
+    }
+
+    /// `session` must be new, because an older session still uses the libraries that it has loaded.
+    async fn inspect_dependencies_in(
+        &self,
+        session: &Session,
+    ) -> Result<Vec<DataDependency>, PostgresError> {
+        let found = read(session).await?;
         let dependencies: Vec<DataDependency> =
             found.into_iter().map(|found| found.dependency).collect();
         lock(&self.dependencies).clone_from(&dependencies);
@@ -68,7 +99,7 @@ impl Replica {
                 .row("read the server's role", "SELECT pg_is_in_recovery()")
                 .await?;
             if !flag(&role, 0) {
-                record_mismatches(&session).await?;
+                record_mismatches(session).await?;
             }
         }
 
@@ -103,9 +134,26 @@ impl Replica {
         &self,
         candidate: &Installation,
     ) -> Result<Vec<DataDependency>, PostgresError> {
-        let found = read(&self.new_session().await?).await?;
+        // One slow login on a busy host must not fail the upgrade of a fleet.
+        let session = match self.new_session().await {
+            Err(PostgresError::Timeout(_)) => self.new_session().await?,
+            result => result?,
+        };
+        let found = read(&session).await?;
+        drop(session);
 
-        let _probing = PROBING.lock().await;
+        let program = candidate.path("postgres");
+        let file = FileVersion::of(&program);
+        let question = (program, file, found.clone());
+
+        let mut last_passed = PROBING.lock().await;
+        if let Some(passed) = last_passed.as_ref()
+            && passed.question == question
+            && passed.at.elapsed() < PROBE_AGE_MAX
+        {
+            return Ok(passed.answer.clone());
+        }
+
         let dir = self.settings.dir.join("probe");
         files::remove_dir(&dir).map_err(file_error("remove", &dir))?;
         let output = self.run_probe(candidate, &dir, &found).await;
@@ -117,6 +165,8 @@ impl Replica {
             .filter_map(|line| line.split_once('\t'))
             .collect();
 
+        let current: Vec<DataDependency> =
+            found.iter().map(|found| found.dependency.clone()).collect();
         let mut dependencies = Vec::new();
         for (index, found) in found.into_iter().enumerate() {
             let mut dependency = found.dependency;
@@ -132,6 +182,15 @@ impl Replica {
                 DependencyKind::Build => version("build options").unwrap_or(MISSING).to_owned(),
             };
             dependencies.push(dependency);
+        }
+
+        // After a refusal, the operator may install a package and try again at once.
+        if DataDependency::changes(&current, &dependencies).is_empty() {
+            *last_passed = Some(PassedProbe {
+                question,
+                answer: dependencies.clone(),
+                at: Instant::now(),
+            });
         }
 
         Ok(dependencies)

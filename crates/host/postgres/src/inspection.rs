@@ -24,10 +24,19 @@ fn client_sessions() -> String {
     )
 }
 
+/// The result of [`Replica::configure_and_inspect`].
+#[derive(Debug)]
+pub struct Inspection {
+    /// The database's version and size, and the settings that await a restart. The report has no backups or copies.
+    pub report: DatabaseReport,
+    /// Whether a dependency's version does not match, or the server responds but its dependencies cannot be read.
+    pub may_have_mismatch: bool,
+}
+
 impl Replica {
-    /// Writes the unit's PostgreSQL parameters, and reloads the server if they have changed. Returns a report with the
-    /// database's version and size, and with the settings that await a restart. The report has no backups or copies.
-    pub async fn apply_parameters(&self, unit: &Unit) -> Result<DatabaseReport, PostgresError> {
+    /// Writes the unit's PostgreSQL parameters, and reloads the server if they have changed. Then inspects the database
+    /// and [its dependencies](Self::inspect_dependencies), in one session.
+    pub async fn configure_and_inspect(&self, unit: &Unit) -> Result<Inspection, PostgresError> {
         let files = self.files.clone();
         let installation = self.settings.installation.clone();
         let parameters = unit.spec.parameters.clone();
@@ -45,6 +54,7 @@ impl Replica {
             revision: unit.metadata.revision,
             ..DatabaseReport::default()
         };
+        let mut may_have_mismatch = false;
 
         // A new session inherits the result of the reload from the postmaster.
         if let Ok(session) = self.new_session().await {
@@ -66,6 +76,8 @@ impl Replica {
             report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
             report.missing_extensions = Box::pin(self.prepare_extensions(&session, unit)).await?;
             report.awaits_reconciliation = self.awaits_reconciliation().await?;
+            may_have_mismatch = Box::pin(self.may_have_mismatch(&session)).await;
+
             if self.has_outdated_guard() {
                 report.pending_restart.push(PENDING_GUARD.to_owned());
             }
@@ -82,7 +94,10 @@ impl Replica {
             report.pending_restart.push("version".to_owned());
         }
 
-        Ok(report)
+        Ok(Inspection {
+            report,
+            may_have_mismatch,
+        })
     }
 
     /// Whether PostgreSQL's guard runs another `dujiang` executable than this agent would start, as after an upgrade of

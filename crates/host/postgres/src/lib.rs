@@ -84,6 +84,7 @@ pub use error::PostgresError;
 pub use extension_policy::with_allowed_extensions;
 pub use feed::FeedKeeper;
 pub use import::{Import, ReverseReplication};
+pub use inspection::Inspection;
 pub use installation::Installation;
 pub use logical::LogicalReplication;
 pub use logical::divergence::DivergenceMonitor;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dujiang_service::metrics::{Labels, MetricFamily};
 use futures_util::future::join_all;
 use tokio::time::timeout;
+use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::replica::{MetricsSession, Replica, Sample};
@@ -186,7 +187,8 @@ const QUERIES: &[Query] = &[
     // The 50 tables with the most dead tuples.
     Query {
         // A standby counts neither rows nor vacuums, so its series would only cost CPU time and space.
-        sql: "SELECT t.relname, n_live_tup, n_dead_tup, relpages::bigint * 8192, seq_scan, \
+        // Outside `public`, a name includes its schema, because two schemas can have tables of the same name.
+        sql: "SELECT regexp_replace(relid::regclass::text, '^public[.]', ''), n_live_tup, n_dead_tup, relpages::bigint * 8192, seq_scan, \
             coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) \
             FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_is_in_recovery() \
             ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
@@ -278,37 +280,40 @@ pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
 impl Replica {
     async fn samples(&self) -> Option<Vec<Sample>> {
         let mut slot = self.metrics_session.lock().await;
-        match timeout(SCRAPE_TIMEOUT, self.scrape(slot.take())).await {
-            Ok(Ok((samples, connection))) => {
-                // A session is reused only after success; a stalled one is dropped.
-                *slot = Some(connection);
-                Some(samples)
-            }
-            Ok(Err(error)) => {
+        match timeout(SCRAPE_TIMEOUT, self.scrape(&mut slot)).await.ok()? {
+            Ok(samples) => Some(samples),
+            Err(error) => {
                 tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "cannot collect database metrics");
+                if error.sqlstate() != Some(&SqlState::QUERY_CANCELED) {
+                    *slot = None;
+                }
                 None
             }
-            Err(_) => None,
         }
     }
 
+    /// The session and the cached results stay in `slot` if the scrape times out. On an overloaded host, the next scrape
+    /// then continues the work instead of repeating the work.
     async fn scrape(
         &self,
-        connection: Option<MetricsSession>,
-    ) -> Result<(Vec<Sample>, MetricsSession), PostgresError> {
-        let mut connection =
-            if let Some(open) = connection.filter(|connection| !connection.session.is_closed()) {
-                open
-            } else {
-                let session = self.new_session().await?;
-                session
-                    .rows("configure the session", SESSION_SETTINGS)
-                    .await?;
-                MetricsSession {
-                    session,
-                    results: BTreeMap::new(),
-                }
-            };
+        slot: &mut Option<MetricsSession>,
+    ) -> Result<Vec<Sample>, PostgresError> {
+        let connection = if let Some(open) = slot
+            .take()
+            .filter(|connection| !connection.session.is_closed())
+        {
+            open
+        } else {
+            let session = self.new_session().await?;
+            session
+                .rows("configure the session", SESSION_SETTINGS)
+                .await?;
+            MetricsSession {
+                session,
+                results: BTreeMap::new(),
+            }
+        };
+        let connection = slot.insert(connection);
 
         let mut samples = Vec::new();
         let mut first = 0;
@@ -330,7 +335,7 @@ impl Replica {
             first += query.metrics.len();
         }
 
-        Ok((samples, connection))
+        Ok(samples)
     }
 }
 

@@ -21,9 +21,12 @@ use crate::replica::{Replica, SealCache};
 use crate::sql::{Session, field, flag};
 use crate::wal;
 
-/// The minimum time limit of an observation that follows a timeout. Such an observation needs longer, because it must
-/// log in again.
+/// The minimum time limit of an observation that follows a timeout. Such an observation needs longer, because it waits
+/// for the previous query or logs in again.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The sessions are replaced after this many timeouts in a row. A login costs far more CPU time than an observation. If
+/// every timeout caused a login, a host with dozens of replicas would never recover from a short overload.
+const TIMEOUTS_PER_SESSION: u32 = 3;
 /// The time limit for `pg_controldata`, which reads a replica's control file.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,12 +85,18 @@ impl Replica {
         let mut limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
         // A new session takes longer than a query. Under the same limit, an overloaded host would abandon one login
         // after another, which adds to the overload.
-        if self.has_timed_out.load(Ordering::Relaxed) {
+        let earlier_timeouts = self.observation_timeouts.load(Ordering::Relaxed);
+        if earlier_timeouts > 0 {
             limit = limit.max(LOGIN_TIMEOUT);
         }
 
         let answer = timeout(limit, self.query_state()).await;
-        self.has_timed_out.store(answer.is_err(), Ordering::Relaxed);
+        let timeouts = if answer.is_err() {
+            earlier_timeouts.wrapping_add(1)
+        } else {
+            0
+        };
+        self.observation_timeouts.store(timeouts, Ordering::Relaxed);
 
         match answer {
             Ok(Ok(process)) => Ok(process),
@@ -107,7 +116,9 @@ impl Replica {
                 })
             }
             Err(_) => {
-                self.close_sessions().await;
+                if timeouts.is_multiple_of(TIMEOUTS_PER_SESSION) {
+                    self.close_sessions().await;
+                }
                 Ok(Process::Starting)
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
@@ -70,8 +70,8 @@ pub struct Replica {
     pub(crate) sealed: Mutex<SealCache>,
     /// The superuser session that observations and actions share.
     pub(crate) session: tokio::sync::Mutex<Option<Arc<Session>>>,
-    /// Whether the latest observation ended without an answer, and closed the shared session.
-    pub(crate) has_timed_out: AtomicBool,
+    /// How many observations in a row have timed out.
+    pub(crate) observation_timeouts: AtomicU32,
     /// A session on the target of a planned move, until the replica follows an upstream or is detached.
     pub(crate) next_upstream: Mutex<Option<(Upstream, Session)>>,
     /// The guard's token and the newest timeline at the time when a move's preparation found the WAL files intact.
@@ -121,7 +121,7 @@ impl Replica {
             space_session: tokio::sync::Mutex::new(None),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
-            has_timed_out: AtomicBool::default(),
+            observation_timeouts: AtomicU32::default(),
             next_upstream: Mutex::default(),
             verified_wal: Mutex::default(),
             probe: tokio::sync::Mutex::new(None),

@@ -7,11 +7,11 @@ use tokio::time::timeout;
 
 use crate::error::PostgresError;
 use crate::replica::{Replica, StatsSession};
-use crate::sql::{NO_EXCLUSION, Session, field, identifier};
+use crate::sql::{NO_EXCLUSION, Session, field, identifier, literal};
 
-/// The time limit for collecting a replica's statistics. After this time they are reported as unknown, instead of
-/// waiting, for example, for a migration's locks.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for collecting a replica's statistics. A timeout closes the session, so the limit leaves time for a
+/// login on an overloaded host.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(8);
 const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'";
 
 /// A query for the table and column of the transaction counter that the application declares.
@@ -36,7 +36,7 @@ const CLIENTS: &str = "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE ba
 
 impl Replica {
     /// Collects the application's transaction count and the number of client connections, for estimates of data loss. A
-    /// value that is unavailable, or cannot be read within a second, is `None`.
+    /// value that is unavailable, or cannot be read within eight seconds, is `None`.
     pub async fn stats(&self) -> ReplicaStats {
         let mut slot = self.stats_session.lock().await;
         match timeout(COUNT_TIMEOUT, self.count(slot.take())).await {
@@ -129,9 +129,15 @@ async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, Postg
     };
 
     let increment = read_number(session, "read the counter increment", INCREMENT).await?;
-    let relation = identifier(&relation);
+    let table = format!("public.{}", identifier(&relation));
     let column = identifier(&column);
-    let sql = format!("SELECT pg_catalog.max({column}) FROM public.{relation}");
+
+    // While a split or an upgrade copies the table, no row is visible, and the lookup would visit every copied row.
+    let sql = format!(
+        "SELECT pg_catalog.max({column}) FROM {table} WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_subscription_rel \
+         WHERE srsubstate = 'd' AND srrelid = {}::pg_catalog.regclass)",
+        literal(&table)
+    );
     Ok(Some((sql, increment.unwrap_or(1).max(1))))
 }
 

@@ -221,9 +221,19 @@ impl History {
             Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
         };
 
+        let mut ancestors: Vec<(u32, Lsn)> = lines.map(parse).collect::<Option<_>>()?;
+
+        // A restore can stop before its target timeline begins, for example at a time before a move. PostgreSQL still
+        // copies that timeline's history, with switchpoints that the restored database has never reached.
+        let mut earliest = Lsn(u64::MAX);
+        for (_, switchpoint) in ancestors.iter_mut().rev() {
+            earliest = earliest.min(*switchpoint);
+            *switchpoint = earliest;
+        }
+
         Some(Self {
             timeline,
-            ancestors: lines.map(parse).collect::<Option<_>>()?,
+            ancestors,
         })
     }
 
@@ -455,6 +465,16 @@ mod tests {
         );
         assert_eq!(History::parse(3, PLACEHOLDER), Some(history(3, &[])));
         assert_eq!(History::parse(3, "1 nonsense"), None);
+    }
+
+    #[test]
+    fn ignores_a_switchpoint_after_the_restored_time() {
+        let text = "1 0/15551F8\n2 0/6428320\n3 0/4803AF8\n4 0/4893838\n";
+        let restored = History::parse(5, text).unwrap();
+
+        assert_eq!(restored.timeline_of_segment(0x11), 2);
+        assert_eq!(restored.timeline_of_segment(0x12), 5);
+        assert_eq!(restored.timeline_of_segment(0x17), 5);
     }
 
     #[test]

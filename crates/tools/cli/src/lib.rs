@@ -6,3 +6,4 @@ pub mod cli;
 pub mod commands;
 mod diagnosis;
 mod installation;
+mod precedence;

@@ -184,7 +184,9 @@ impl Maintenance {
             }
             Command::Reindex => {
                 let outcome = Box::pin(self.replica.reindex_collations()).await?;
-                Box::pin(self.inspect_dependencies()).await;
+                if let Err(error) = Box::pin(self.replica.inspect_dependencies()).await {
+                    tracing::warn!(unit = %self.name(), error = error.chain(), "cannot inspect the database's dependencies");
+                }
                 json!(outcome)
             }
             Command::CheckIntegrity { copy } => {

@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::dependency::DataDependency;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::replication::ReplicationReport;
 use dujiang_postgres::backup::{
     Archiver, Repository, drop_archive_slot, list_copies, remove_unmasked_data,
 };
 use dujiang_postgres::reconciliation::ReplicaReconciler;
-use dujiang_postgres::{DivergenceMonitor, size_parameters};
+use dujiang_postgres::{DivergenceMonitor, Inspection, size_parameters};
 use dujiang_service::lock;
-use dujiang_types::Epoch;
+use dujiang_types::{Epoch, HostId};
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +32,10 @@ const INSPECTION_RETRY: Duration = Duration::from_secs(1);
 /// The delay of the first inspection after a change of epoch, so that the requests that gateways held for the promotion
 /// are served first.
 const INSPECTION_DELAY: Duration = Duration::from_millis(200);
+/// The longest turn of one replica in a [`HostQueue`].
+const TURN_MAX: Duration = Duration::from_secs(2);
+/// The longest time for which the transitions of many units postpone an inspection or the start of archiving.
+const POSTPONEMENT_MAX: Duration = Duration::from_secs(10);
 /// How often complete WAL segments are archived. The first round also waits this long, so that archiving does not
 /// compete with a cutover.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,6 +53,46 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 struct ArchiveTarget {
     epoch: Epoch,
     repository: Option<BackupRepositorySpec>,
+}
+
+/// The host's queue of periodic inspections, each of which logs in up to twice. The rests lengthen the interval between a
+/// replica's inspections only if the host is overloaded.
+static ROUTINE_INSPECTIONS: HostQueue = HostQueue::new(2);
+/// The host's queue of the inspections that follow a change. A rolling upgrade waits for several of these in each unit,
+/// so they must not wait behind the periodic inspections of all other units.
+static URGENT_INSPECTIONS: HostQueue = HostQueue::new(0);
+/// The host's queue of new primaries' first rounds of archiving, each of which runs pgBackRest several times.
+static ARCHIVE_STARTS: HostQueue = HostQueue::new(0);
+
+/// A queue in which the replicas of a host take turns at one kind of work.
+struct HostQueue {
+    semaphore: Semaphore,
+    /// The rest after each turn, as a multiple of the turn's duration.
+    rest_factor: u32,
+}
+
+impl HostQueue {
+    const fn new(rest_factor: u32) -> Self {
+        Self {
+            semaphore: Semaphore::const_new(1),
+            rest_factor,
+        }
+    }
+}
+
+/// Waits for a replica's turn in `queue`, because the loss of a data center makes the work of all units due at once.
+/// The turn ends when the result is dropped, or after [`TURN_MAX`], so that a hung database does not block the queue.
+async fn take_turn(queue: &'static HostQueue) -> oneshot::Sender<()> {
+    let permit = queue.semaphore.acquire().await;
+    let (turn, ended) = oneshot::channel();
+    tokio::spawn(async move {
+        let started_at = Instant::now();
+        let _ = timeout(TURN_MAX, ended).await;
+        sleep(started_at.elapsed().min(TURN_MAX) * queue.rest_factor).await;
+        drop(permit);
+    });
+
+    turn
 }
 
 impl Maintenance {
@@ -105,22 +148,30 @@ impl Maintenance {
         counted.or_else(|| lock(&self.inspection).as_ref()?.unresolved)
     }
 
-    /// Inspects what the replica's data depends on, such as collation versions, and updates the replica's report.
-    /// Returns true if a version does not match, or if the inspection fails.
-    pub(super) async fn inspect_dependencies(&self) -> bool {
-        match self.replica.inspect_dependencies().await {
-            Ok(dependencies) => dependencies.iter().any(DataDependency::is_mismatched),
-            Err(error) => {
-                tracing::warn!(unit = %self.name(), error = error.chain(), "cannot inspect the database's dependencies");
-                true
-            }
+    /// Waits while many units of this host are in a transition, for at most [`POSTPONEMENT_MAX`].
+    async fn yield_to_transitions(&self) {
+        let host = HostId::from(&self.replica.settings().member);
+        let mut resources = self.resources.clone();
+        let calm = resources.wait_for(|cache| cache.slowdown(&host) == 1);
+        drop(timeout(POSTPONEMENT_MAX, calm).await);
+    }
+
+    /// Waits for `pause`. If the next inspection is a periodic one, also waits for the replica's turn and returns the turn.
+    async fn await_inspection(&self, pause: Duration) -> Option<oneshot::Sender<()>> {
+        sleep(pause).await;
+        if pause != INSPECTION_INTERVAL {
+            return None;
         }
+
+        self.yield_to_transitions().await;
+        Some(take_turn(&ROUTINE_INSPECTIONS).await)
     }
 
     async fn inspect_periodically(&self) {
         let mut resources = self.resources.clone();
         self.refresh_copies().await;
         let mut database_bytes = 0;
+        let mut turn = take_turn(&URGENT_INSPECTIONS).await;
         loop {
             let unit = self.unit(&resources.borrow_and_update());
             let size_mib = self.size_mib(&resources.borrow());
@@ -133,15 +184,17 @@ impl Maintenance {
                     unit.spec.parameters.entry(name.to_owned()).or_insert(value);
                 }
                 let unit = Self::with_temp_file_limit(&unit, size_mib);
-                match self.replica.apply_parameters(&unit).await {
-                    Ok(mut report) => {
+                match self.replica.configure_and_inspect(&unit).await {
+                    Ok(Inspection {
+                        mut report,
+                        may_have_mismatch,
+                    }) => {
                         database_bytes = report.bytes.unwrap_or(database_bytes);
                         if report.version.is_some() {
                             report.unresolved = self.count_unresolved().await;
-                            let has_mismatch = Box::pin(self.inspect_dependencies()).await;
                             let is_unresolved =
                                 report.awaits_reconciliation || report.unresolved > Some(0);
-                            pause = if is_unresolved || has_mismatch {
+                            pause = if is_unresolved || may_have_mismatch {
                                 UNRESOLVED_INTERVAL
                             } else {
                                 INSPECTION_INTERVAL
@@ -155,6 +208,7 @@ impl Maintenance {
                     }
                 }
             }
+            drop(turn);
 
             // An inspection during a cutover would only prolong it.
             let epoch = unit.as_ref().map(|unit| unit.status.epoch);
@@ -168,16 +222,26 @@ impl Maintenance {
                 })
             };
 
-            if matches!(
-                timeout(pause, resources.wait_for(is_changed)).await,
-                Ok(Err(_))
-            ) {
-                return;
+            // A change also ends the wait in the queue of periodic inspections, which can take minutes.
+            let changed = async { resources.wait_for(is_changed).await.is_ok() };
+            let routine_turn = tokio::select! {
+                is_open = changed => if is_open { None } else { return },
+                granted = Box::pin(self.await_inspection(pause)) => granted,
+            };
+            if let Some(granted) = routine_turn {
+                turn = granted;
+                continue;
             }
 
             if epoch.is_some_and(|epoch| epoch < self.replica.state().epoch_seen) {
                 sleep(INSPECTION_DELAY).await;
             }
+
+            // An election may need the inspection of a server that has just started.
+            if pause == INSPECTION_INTERVAL {
+                self.yield_to_transitions().await;
+            }
+            turn = take_turn(&URGENT_INSPECTIONS).await;
         }
     }
 
@@ -283,9 +347,12 @@ impl Maintenance {
         }
 
         let archive_wal = async {
+            self.yield_to_transitions().await;
+            sleep(ARCHIVE_INTERVAL).await;
+            let mut first_turn = Some(take_turn(&ARCHIVE_STARTS).await);
+
             let mut flush_at = Instant::now();
             loop {
-                sleep(ARCHIVE_INTERVAL).await;
                 let is_flush_due = Instant::now() >= flush_at;
                 let previous = archiver.status().error;
                 let outcome = if is_flush_due {
@@ -293,6 +360,7 @@ impl Maintenance {
                 } else {
                     archiver.archive(false).await
                 };
+                drop(first_turn.take());
 
                 match outcome {
                     Ok(_) if is_flush_due => {
@@ -308,6 +376,7 @@ impl Maintenance {
                         sleep(ARCHIVE_RETRY).await;
                     }
                 }
+                sleep(ARCHIVE_INTERVAL).await;
             }
         };
 

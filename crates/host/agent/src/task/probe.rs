@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::health::Stall;
+use dujiang_api::rpo::ReplicaStats;
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
@@ -29,6 +30,12 @@ const RECHECK_UPSTREAM_AFTER: Duration = Duration::from_secs(1);
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval of statistics and configuration checks while there is no reason to run them sooner.
 const ROUTINE_INTERVAL: Duration = Duration::from_secs(10);
+/// The statistics are reported as unknown while their collection takes longer than this.
+const STATS_DELAY_MAX: Duration = Duration::from_secs(1);
+/// How many replicas a host can have before it observes its streaming standbys only every [`STANDBY_POLL`].
+const REPLICAS_AT_FULL_RATE: usize = 16;
+/// The observation interval of the profile `patient`. A change of the unit's record still causes an observation at once.
+const STANDBY_POLL: Duration = Duration::from_secs(1);
 /// The most WAL that an idle database writes between two collections of statistics, through write probes alone. More
 /// WAL shows that the application has written.
 const IDLE_WAL_BYTES_MAX: u64 = 4 << 10;
@@ -126,7 +133,24 @@ impl ReplicaTask {
         }
 
         self.expedite_checks(responds, now);
-        self.observe_at = now + self.observation_interval(now);
+
+        let interval = if !self.is_settled() {
+            (self.observation_interval(now) * self.slowdown()).min(self.renew_interval())
+        } else if !self.is_primary() && self.has_many_replicas() {
+            STANDBY_POLL
+        } else {
+            self.renew_interval()
+        };
+        self.observe_at = now + interval;
+    }
+
+    fn slowdown(&self) -> u32 {
+        self.context.resources.borrow().slowdown(&self.handle.host)
+    }
+
+    fn has_many_replicas(&self) -> bool {
+        let resources = self.context.resources.borrow();
+        resources.units_on(&self.handle.host).count() > REPLICAS_AT_FULL_RATE
     }
 
     /// Which kind of work PostgreSQL currently fails to do in time: writes, new connections or queries. `None` if there
@@ -147,7 +171,7 @@ impl ReplicaTask {
     }
 
     fn observation_interval(&self, now: Instant) -> Duration {
-        if self.is_settled() || now > self.transition_until {
+        if now > self.transition_until {
             return self.renew_interval();
         }
 
@@ -208,8 +232,11 @@ impl ReplicaTask {
         let is_probe_slow = self.probing.is_some() && now > self.probe_at;
         let has_failed =
             !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
-        if is_probe_slow || has_failed || !self.is_settled() || self.replica.needs_check() {
+        if self.replica.needs_check() {
             self.enforce_at = now;
+        } else if self.enforcing.is_none() && (is_probe_slow || has_failed || !self.is_settled()) {
+            let delay = self.renew_interval() * (self.slowdown() - 1);
+            self.enforce_at = self.enforce_at.min(now + delay);
         }
     }
 
@@ -402,7 +429,11 @@ impl ReplicaTask {
             self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
         }
 
+        if self.collecting_stats.is_some() && now > self.stats_started_at + STATS_DELAY_MAX {
+            self.stats = ReplicaStats::default();
+        }
         if self.collecting_stats.is_none() && self.may_collect_stats() && now >= self.stats_at {
+            self.stats_started_at = now;
             self.stats_at = now + ROUTINE_INTERVAL;
             self.stats_lsn = self.visible_lsn();
             let replica = self.replica.clone();

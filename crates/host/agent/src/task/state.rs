@@ -101,6 +101,8 @@ pub(super) struct ReplicaTask {
     pub(super) error: Option<String>,
     pub(super) enforcing: Background<()>,
     pub(super) enforce_at: Instant,
+    /// When the latest collection of statistics started.
+    pub(super) stats_started_at: Instant,
     pub(super) enforce_failures: FailureStreak,
     pub(super) probe_failures: FailureStreak,
     pub(super) commit_wait: CommitWait,
@@ -175,6 +177,7 @@ impl ReplicaTask {
             error: None,
             enforcing: None,
             enforce_at: now,
+            stats_started_at: now,
             enforce_failures: FailureStreak::default(),
             probe_failures: FailureStreak::default(),
             commit_wait: CommitWait::default(),

@@ -95,8 +95,11 @@ async fn another_icu_version_is_foreseen_noticed_and_repaired() {
         let kinds: Vec<_> = current.iter().map(|entry| entry.kind.to_string()).collect();
         assert_eq!(kinds, ["collation", "extension", "build"]);
 
-        let same = node.replica.probe_dependencies(&release("18.1")).await;
-        assert_eq!(same.unwrap(), current);
+        // The second answer is cached, and must not be given for another release.
+        for _ in 0..2 {
+            let same = node.replica.probe_dependencies(&release("18.1")).await;
+            assert_eq!(same.unwrap(), current);
+        }
         let later = node.replica.probe_dependencies(&release("18.6")).await;
         let changes = DataDependency::changes(&current, &later.unwrap());
         let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();

@@ -448,3 +448,31 @@ async fn stalled_disk_expires_lease() {
     a.replica.start().await.unwrap();
     a.position().await;
 }
+
+#[tokio::test]
+#[ignore = "extended: waits for a stall"]
+async fn observations_replace_their_session_only_after_a_long_stall() {
+    const NEWEST_OBSERVER: &str = "SELECT pid::bigint FROM pg_stat_activity WHERE query LIKE 'EXECUTE q%' \
+        ORDER BY query_start DESC LIMIT 1";
+
+    let dir = temp_dir();
+    let node = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    let admin = node.connect_as("dujiang").await.unwrap();
+    let observer = async || {
+        let is_primary = |process: &Process| matches!(process, Process::Primary { .. });
+        node.wait_for("an answer", is_primary).await;
+        i32::try_from(number(&admin, NEWEST_OBSERVER).await).unwrap()
+    };
+    let first = observer().await;
+
+    send(first, Signal::SIGSTOP);
+    let stalled = node.replica.observe().await;
+    send(first, Signal::SIGCONT);
+    assert_eq!(stalled.unwrap(), Process::Starting);
+    assert_eq!(observer().await, first);
+
+    send(first, Signal::SIGSTOP);
+    let second = observer().await;
+    send(first, Signal::SIGCONT);
+    assert_ne!(second, first);
+}

@@ -50,7 +50,7 @@ async fn collects_metrics_without_running_application_code() {
         value(
             &primary_metrics,
             "pg_stat_user_tables_n_live_tup",
-            "odd \"name"
+            r#""odd ""name""#
         )
         .is_some()
     );

@@ -6,6 +6,8 @@ use dujiang_local::data_dir::is_installed_host;
 use dujiang_service::logging;
 use dujiang_types::Failure;
 
+use crate::precedence;
+
 /// The agent's runtime threads. With two, write probes continue while another task blocks on disk I/O. Leases run on a
 /// separate, third thread.
 const THREADS: usize = 2;
@@ -34,6 +36,7 @@ pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
     }
 
     context.block_on_threads(THREADS, async {
+        precedence::raise_lease_thread().await;
         host::run_agent(context.data(), shutdown_signal()?).await
     })
 }

@@ -19,6 +19,8 @@ use dujiang_service::logging;
 use dujiang_types::{DcId, Failure};
 use dujiang_waves::MigrationCredentials;
 
+use crate::precedence;
+
 /// Run a control server (started by `up`)
 #[derive(Debug, clap::Args)]
 #[command(
@@ -92,6 +94,7 @@ fn extensions(trust: &Trust, data: &Path) -> Extensions {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+    precedence::raise_session();
 
     let store = args
         .store
