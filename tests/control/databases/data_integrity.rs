@@ -5,6 +5,7 @@ use dujiang_api::unit::{DATA_INTACT, Unit, UnitSpec, VERSIONS_MATCH};
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::operation::FleetJob;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::fleet::UNIT;
 use dujiang_harness::host_model::VERSIONS;
@@ -217,4 +218,43 @@ async fn corruption_fails_test_restores_and_is_a_condition() {
         condition(&server.app().unguarded_snapshot(), DATA_INTACT),
         None
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn fleet_upgrade_waits_for_a_silent_host() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    let standby: dujiang_types::HostId = "b".parse().unwrap();
+    hosts.world.state().down.insert(standby.clone());
+    while server.app().is_reporting(&standby) {
+        server.pass(std::time::Duration::from_millis(250)).await;
+        hosts.tick(&server).await;
+    }
+
+    let job = FleetJob::Upgrade(VERSIONS[1].to_owned());
+    let request = json!({"type": "fleet", "params": {"job": job, "wave_size": 1}});
+    let started: Operation = fake_hosts::client(&server, "operator/tester")
+        .post("/v1/operations", &request)
+        .await
+        .unwrap();
+    let status = |cache: &ResourceCache| {
+        let operation = cache.get::<OperationSpec>(started.id()).unwrap();
+        operation.status.clone()
+    };
+    hosts
+        .until(&server, "waiting", &|cache| {
+            status(cache)
+                .events
+                .iter()
+                .any(|event| event.name == "waiting")
+        })
+        .await;
+
+    hosts.world.state().down.clear();
+    hosts
+        .until(&server, "upgraded", &|cache| {
+            status(cache).state == OperationState::Succeeded
+        })
+        .await;
 }

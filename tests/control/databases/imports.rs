@@ -329,3 +329,35 @@ async fn dump_is_refused_until_the_zone_allows_its_extensions() {
     server.settle().await;
     import().await.unwrap().error_for_status().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn unit_gets_pgaudit_only_if_the_zone_allows_it() {
+    let ImportCase {
+        server,
+        hosts: _hosts,
+        ..
+    } = Box::pin(setup("")).await;
+    let mut audited = json!({"spec": unit(&server).spec});
+    audited["spec"]["parameters"] = json!({"pgaudit.log": "ddl"});
+
+    // In the last case, the unit already has the parameter.
+    for (extension, is_accepted) in [("bloom", false), ("pgaudit", true), ("bloom", true)] {
+        let zone = json!({"spec": {"approval": true, "database_extensions": [extension]}});
+        let request = server
+            .request(Method::PUT, "/v1/zones/internal")
+            .json(&zone);
+        request.send().await.unwrap().error_for_status().unwrap();
+        server.settle().await;
+
+        let request = server.request(Method::PUT, &format!("/v1/units/{UNIT}"));
+        let response = request.json(&audited).send().await.unwrap();
+        let status = response.status();
+        let body = response.text().await.unwrap();
+        assert_eq!(status.is_success(), is_accepted, "{body}");
+        assert!(
+            is_accepted || body.contains("pgaudit is not allowed in this zone"),
+            "{body}"
+        );
+    }
+}

@@ -510,6 +510,9 @@ async fn known_gap_is_shown_and_refuses_restores_and_their_dry_runs() {
     for (kind, params) in requests(after_gap) {
         let (status, body) = case.submit(kind, &params, true).await;
         assert!(status < 300, "{kind}: {body}");
+
+        let has_note = body.contains("can still refuse the restore");
+        assert_eq!(has_note, kind == "restore-application", "{kind}: {body}");
     }
 
     // A dry run can learn only from the repository that a backup does not exist.

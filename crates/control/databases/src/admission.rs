@@ -1,16 +1,20 @@
-//! The admission step that keeps a `MigrationSet` consistent with what its units have applied.
+//! The admission steps that check a `MigrationSet` against its units, and a unit's parameters against its zone.
 
 use std::collections::BTreeMap;
 
+use dujiang_api::database_extensions::PGAUDIT;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::parameters::PGAUDIT_LOG;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::error::ApiResult;
 
-use crate::applied;
+use crate::dependencies::check_extension;
+use crate::{agents, applied};
 
+/// Keeps a `MigrationSet` consistent with what its units have applied.
 pub(crate) struct AppliedMigrations;
 
 fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
@@ -51,5 +55,38 @@ impl AdmissionStep for AppliedMigrations {
         }
 
         applied::check_migration_change(&old, &new, &units)
+    }
+}
+
+/// Refuses to add `pgaudit.log` to a unit whose zone does not allow pgAudit, because the parameter loads that library.
+pub(crate) struct AllowedAudit;
+
+/// Decodes `document` if the document is a unit with the parameter `pgaudit.log`.
+fn audited_unit(document: Option<&Document>) -> Option<Unit> {
+    let document = document.filter(|document| document.kind == UnitSpec::KIND)?;
+    let unit = document.typed::<UnitSpec>().ok()?;
+    unit.spec
+        .parameters
+        .contains_key(PGAUDIT_LOG)
+        .then_some(unit)
+}
+
+impl AdmissionStep for AllowedAudit {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        let Some(unit) = audited_unit(request.new.as_ref()) else {
+            return Ok(());
+        };
+
+        // After a zone has withdrawn pgAudit, a unit that uses pgAudit can still be changed, split and upgraded.
+        if request.by_controller || audited_unit(request.old.as_ref()).is_some() {
+            return Ok(());
+        }
+
+        agents::check_current_version(context.unguarded())?;
+        check_extension(context.unguarded(), &unit, PGAUDIT)
     }
 }

@@ -1,6 +1,7 @@
 //! Reads what the hosts of a unit's replicas report, and runs database commands on those hosts as tasks.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
@@ -14,11 +15,11 @@ use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationSt
 use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
-use dujiang_types::{DcId, HostId, UnitId};
+use dujiang_types::{Code, DcId, HostId, UnitId};
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 
-const CONCURRENT_REQUESTS: usize = 32;
+const CONCURRENT_REQUESTS: usize = 128;
 
 /// The state of a database command that was sent to a replica's host: done with its result, still running, or waiting
 /// for an unreachable replica.
@@ -28,6 +29,16 @@ pub(crate) enum Poll<T> {
     /// The replica is unreachable, and the value gives the cause. The command continues or restarts once the agent and
     /// its replica are back.
     Unreachable(String),
+}
+
+/// Creates the 409 error for a replica that does not respond. The error invites a retry, because the host may only be busy.
+pub(crate) fn unresponsive(detail: String) -> ApiError {
+    ApiError::retry_after(1, Code::Rejected, detail)
+}
+
+/// Whether `error` is a rejection that invites a retry, as [`unresponsive`] creates.
+pub(crate) fn is_unresponsive(error: &ApiError) -> bool {
+    error.0.code == Code::Rejected && error.0.retry_after.is_some()
 }
 
 /// Fails during an upgrade of the platform. Call this before sending a command that the previous version does not know.
@@ -106,11 +117,11 @@ pub(crate) async fn call<T: DeserializeOwned>(
 ) -> ApiResult<T> {
     match try_call(cluster, unit, dc, command).await? {
         Poll::Done(result) => Ok(result),
-        Poll::Running => Err(rejected(format!(
+        Poll::Running => Err(unresponsive(format!(
             "{} in {dc} did not respond in time",
             unit.name()
         ))),
-        Poll::Unreachable(cause) => Err(rejected(cause)),
+        Poll::Unreachable(cause) => Err(unresponsive(cause)),
     }
 }
 
@@ -206,7 +217,7 @@ pub(crate) fn running_version(cluster: &Cluster, unit: &Unit) -> ApiResult<Strin
         .replicas
         .remove(&view.home)
         .and_then(|report| report.version);
-    version.ok_or_else(|| rejected(format!("the primary of {} does not respond", unit.name())))
+    version.ok_or_else(|| unresponsive(format!("the primary of {} does not respond", unit.name())))
 }
 
 /// Names a serving unit whose agent has not inspected its database since an upgrade exchanged the two databases. The
@@ -250,18 +261,34 @@ pub async fn schema_states(
     cluster: &Cluster,
     application: &str,
 ) -> BTreeMap<UnitId, ApiResult<SchemaState>> {
-    let inspect = async |id: &UnitId, unit: &Unit| {
-        let state = call(cluster, unit, &unit.status.home, Command::InspectSchema).await;
-        (id.clone(), state)
-    };
     let cache = cluster.unguarded_snapshot();
-    let units = cache.units.iter().filter(|(_, unit)| {
-        unit.spec.application.as_str() == application && !unit.spec.slots.is_empty()
-    });
+    let mut units = BTreeMap::<&UnitId, &Unit>::new();
+    for (id, unit) in &cache.units {
+        if unit.spec.application.as_str() == application && !unit.spec.slots.is_empty() {
+            units.insert(id, unit);
+        }
+    }
 
-    let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
+    call_primaries(cluster, &units, &Command::InspectSchema, pending::<()>()).await
+}
+
+/// Runs a short command on the primaries of `units` concurrently, like [`call`]. The result lacks the units that have
+/// not answered when `deadline` completes.
+pub(crate) async fn call_primaries<T: DeserializeOwned + Send>(
+    cluster: &Cluster,
+    units: &BTreeMap<&UnitId, &Unit>,
+    command: &Command,
+    deadline: impl Future<Output = ()> + Send,
+) -> BTreeMap<UnitId, ApiResult<T>> {
+    let ask = async |id: &UnitId, unit: &Unit| {
+        let answer = call::<T>(cluster, unit, &unit.status.home, command.clone()).await;
+        (id.clone(), answer)
+    };
+
+    let requests: Vec<_> = units.iter().map(|(id, unit)| ask(id, unit)).collect();
     stream::iter(requests)
         .buffer_unordered(CONCURRENT_REQUESTS)
+        .take_until(deadline)
         .collect()
         .await
 }

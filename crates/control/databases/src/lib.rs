@@ -56,6 +56,7 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     extensions
         .admission
         .push(Box::new(admission::AppliedMigrations));
+    extensions.admission.push(Box::new(admission::AllowedAudit));
     extensions
         .admission
         .push(Box::new(platform_restore::AwaitRestore));

@@ -100,7 +100,7 @@ fn is_required(cache: &ResourceCache, from: &Scope, to: &Scope) -> bool {
 }
 
 /// Refuses to import a dump into the dev/test zone if a recent export from another zone has produced that dump. This
-/// prevents a mistake. Whoever holds a dump can edit it, so the approval of the export is what protects the data.
+/// prevents only accidents. The holder of a dump can edit the dump, so the approval of the export protects the data.
 pub(crate) fn check_dump(cache: &ResourceCache, sha256: &str, to: &Scope) -> ApiResult<()> {
     let is_unmasked = cache.list::<OperationSpec>().any(|operation| {
         operation.spec.is::<ExportDatabase>()

@@ -29,7 +29,7 @@ use dujiang_control_core::keys::{
     KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts,
 };
 use dujiang_control_core::operations::{
-    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow,
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, WAITING_EVENT, Workflow,
 };
 use dujiang_pki::{KeyMaterial, RootKeys, seal};
 use dujiang_types::Code;
@@ -54,7 +54,6 @@ const SILENCE_MAX_MS: u64 = 10 * 60 * 1_000;
 /// much work on every report.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The name of the event in a key rotation's log that lists the hosts and services for which the rotation is waiting.
-const WAITING_EVENT: &str = "waiting";
 const WAITING_EVENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of events in a rotation's log from which a new `waiting` event replaces the previous `waiting` event.
 const EVENTS_MAX: usize = 100;

@@ -32,9 +32,11 @@ pub(super) async fn waits(
     let labels = matchers(units);
 
     // An event has a sample only while a session waits for that event, but `CPU` has a sample in every scrape.
+    // An interval counts only if the primary was measured, because the standbys alone would show an idle database.
     let promql = format!(
         "sum by (unit, wait_event) (sum_over_time(pg_stat_activity_active_sessions{{{labels}}}[{step_s}s]) / ignoring (wait_event) group_left \
-         count_over_time(pg_stat_activity_active_sessions{{{labels},wait_event=\"CPU\"}}[{step_s}s]))"
+         count_over_time(pg_stat_activity_active_sessions{{{labels},wait_event=\"CPU\"}}[{step_s}s])) \
+         and on (unit) min_over_time(pg_replication_is_replica{{{labels}}}[{step_s}s]) == 0"
     );
     let all = proxy::query_range(cluster, &promql, step_s, POINTS).await?;
     let events = by_unit(&all);
@@ -77,19 +79,19 @@ pub(super) async fn growth(
 ) -> ApiResult<Results> {
     let step_s = range_s / POINTS;
     let labels = matchers(units);
-    let read = async |metric: &str, points: u32| {
-        proxy::query_range(
-            cluster,
-            &format!("max by (unit) ({metric}{{{labels}}})"),
-            step_s,
-            points,
-        )
-        .await
+
+    // Only the primary reports these metrics. After a failed scrape, the database must not seem to have no limit.
+    let read_latest = async |metric: &str| {
+        let series = format!("{metric}{{{labels}}}");
+        let promql =
+            format!("max by (unit) ({series}) or max by (unit) (last_over_time({series}[15m]))");
+        proxy::query_range(cluster, &promql, step_s, 1).await
     };
 
-    let sizes = read("pg_database_size_bytes", POINTS).await?;
-    let limits = read("dujiang_agent_database_limit_bytes", 1).await?;
-    let used = read("dujiang_agent_database_used_bytes", 1).await?;
+    let promql = format!("max by (unit) (pg_database_size_bytes{{{labels}}})");
+    let sizes = proxy::query_range(cluster, &promql, step_s, POINTS).await?;
+    let limits = read_latest("dujiang_agent_database_limit_bytes").await?;
+    let used = read_latest("dujiang_agent_database_used_bytes").await?;
 
     let trends = by_unit(&sizes);
     let limits = by_unit(&limits);

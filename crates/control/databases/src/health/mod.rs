@@ -17,11 +17,10 @@ use dujiang_control_core::router::Routes;
 use dujiang_control_core::visibility::Visibility;
 use dujiang_database::command::Command;
 use dujiang_database::health::{
-    HealthProbe, HealthReport, HealthRow, HealthTopic, HealthValues, ROWS_MAX, StatementPlan,
+    HealthProbe, HealthReport, HealthRow, HealthTopic, ROWS_MAX, StatementPlan,
 };
 use dujiang_service::routes;
 use dujiang_types::UnitId;
-use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use tokio::time::sleep;
 use utoipa::IntoParams;
@@ -29,7 +28,6 @@ use utoipa::IntoParams;
 use crate::agents;
 
 const ROWS_DEFAULT: usize = 20;
-const CONCURRENT_PROBES: usize = 128;
 /// After this time, a report is returned without the units that have not answered.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(18);
 const HOUR_S: u32 = 3_600;
@@ -118,13 +116,14 @@ async fn get_database_health(
         HealthTopic::Growth => history::growth(&cluster, &ids, range_s).await?,
         topic => {
             agents::check_current_version(&cluster)?;
-            let probe = HealthProbe {
+            let command = Command::Examine(HealthProbe {
                 topic,
                 sample_s: range_s,
                 with_platform: query.with_platform,
-            };
+            });
             history::Results {
-                rows: examine_primaries(&cluster, &units, probe).await,
+                rows: agents::call_primaries(&cluster, &units, &command, sleep(REPORT_TIMEOUT))
+                    .await,
                 warnings: Vec::new(),
             }
         }
@@ -150,25 +149,6 @@ async fn get_database_health(
         warnings: results.warnings,
         ..HealthReport::new(query.topic, rows, missing, limit)
     }))
-}
-
-/// Asks the primaries concurrently. The result lacks the units that have not answered in time.
-async fn examine_primaries(
-    cluster: &Cluster,
-    units: &BTreeMap<&UnitId, &Unit>,
-    probe: HealthProbe,
-) -> BTreeMap<UnitId, ApiResult<Vec<HealthValues>>> {
-    let examine = async |id: &UnitId, unit: &Unit| {
-        let rows = agents::call(cluster, unit, &unit.status.home, Command::Examine(probe)).await;
-        (id.clone(), rows)
-    };
-
-    let requests: Vec<_> = units.iter().map(|(id, unit)| examine(id, unit)).collect();
-    stream::iter(requests)
-        .buffer_unordered(CONCURRENT_PROBES)
-        .take_until(sleep(REPORT_TIMEOUT))
-        .collect()
-        .await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -25,7 +25,7 @@ use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use futures_util::future::try_join_all;
 
-use super::steps::{change_approval, check_unlinked, require_repository};
+use super::steps::{change_approval, check_unlinked, require_repository, wait_if_unresponsive};
 use super::transfer_plan::preflight;
 use super::{migrate, update, verify};
 use crate::agents;
@@ -34,6 +34,8 @@ use crate::agents;
 const WAVE_SIZE_MAX: u16 = 32;
 /// The maximum number of units in a fleet operation, because the progress of all units is stored in one record.
 const UNITS_MAX: usize = 1_000;
+/// The number of units whose update is checked concurrently. Such a check mostly waits for the hosts' reports.
+const CONCURRENT_CHECKS: usize = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum FleetStep {
@@ -122,7 +124,7 @@ impl Workflow for FleetWorkflow {
         operation: &mut Operation,
         state: &mut Option<FleetProgress>,
     ) -> ApiResult<Progress> {
-        match step {
+        let outcome = match step {
             FleetStep::Plan => {
                 let units = select(&ctx.cluster, params)?;
                 *state = Some(FleetProgress::new(units, params.wave_size.into()));
@@ -130,6 +132,13 @@ impl Workflow for FleetWorkflow {
             }
             FleetStep::Preflight => check_next(&ctx.cluster, &params.job, recorded(state)?).await,
             FleetStep::Waves => advance(ctx, &params.job, recorded(state)?, operation).await,
+        };
+
+        match (outcome, &params.job) {
+            (Err(error), FleetJob::Update(_) | FleetJob::Upgrade(_)) => {
+                wait_if_unresponsive(ctx, operation, error)
+            }
+            (outcome, _) => outcome,
         }
     }
 }
@@ -182,13 +191,27 @@ async fn check_next(
     job: &FleetJob,
     progress: &mut FleetProgress,
 ) -> ApiResult<Progress> {
-    let Some(WaveMember { unit, .. }) = progress.waves.iter().flatten().nth(progress.checked)
-    else {
-        return Ok(Progress::Done);
-    };
+    let members: Vec<&WaveMember> = progress.waves.iter().flatten().collect();
+    let mut checks = Vec::new();
+    for member in members
+        .into_iter()
+        .skip(progress.checked)
+        .take(CONCURRENT_CHECKS)
+    {
+        checks.push(Box::pin(check(cluster, job, &member.unit)));
 
-    check(cluster, job, unit).await?;
-    progress.checked += 1;
+        // The check of any other job can need most of the time that one attempt has.
+        let resolved = resolve(cluster, job, &member.unit).await?;
+        if !matches!(resolved, FleetJob::Update(_)) {
+            break;
+        }
+    }
+    if checks.is_empty() {
+        return Ok(Progress::Done);
+    }
+
+    let passed = try_join_all(checks).await?.len();
+    progress.checked += passed;
     Ok(Progress::Waiting)
 }
 
@@ -270,6 +293,11 @@ async fn advance(
     }
 
     if wave.iter().all(|member| member.operation.is_none()) {
+        // The wave's event counts as progress, so the event is not logged while a primary does not respond.
+        for member in &*wave {
+            resolve(&ctx.cluster, job, &member.unit).await?;
+        }
+
         operation.status.log(
             "wave",
             format!(

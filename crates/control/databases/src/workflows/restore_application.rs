@@ -203,7 +203,10 @@ impl Workflow for RestoreApplicationWorkflow {
         let request = Box::pin(restore_checks::validate(cluster, params)).await?;
         request.check_masking(cluster).await?;
         Box::pin(request.check_repositories(cluster)).await?;
-        Ok(Vec::new())
+
+        // The application's hooks need the restored copies, and a dry run creates no copy.
+        let note = "a dry run does not run the application's reconciliation and check, which can still refuse the restore";
+        Ok(vec![note.to_owned()])
     }
 
     async fn run(

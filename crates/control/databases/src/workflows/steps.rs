@@ -7,7 +7,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
-use dujiang_control_core::operations::{Context, wait};
+use dujiang_control_core::operations::{Context, WAITING_EVENT, wait};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_hosts::tasks;
 use dujiang_types::{DcId, UnitId};
@@ -24,6 +24,34 @@ pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
 pub(super) const COPY_TIMEOUT_S: u64 = 24 * 3600;
 /// The delay between attempts at a step that calls a host each time.
 pub(super) const CALL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long an update waits for a replica that does not respond to its checks.
+const UNRESPONSIVE_MAX: Duration = Duration::from_secs(300);
+const UNRESPONSIVE_RETRY: Duration = Duration::from_secs(1);
+
+/// Makes the step wait if `error` says that a replica does not respond, because a busy host can miss a report. Returns
+/// any other error, and every error once the operation has recorded no progress for [`UNRESPONSIVE_MAX`].
+pub(super) fn wait_if_unresponsive(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    error: ApiError,
+) -> ApiResult<Progress> {
+    let now = ctx.cluster.now();
+    let status = &operation.status;
+    let last_event = status
+        .events
+        .iter()
+        .rfind(|event| event.name != WAITING_EVENT);
+    let started_at = status.step.as_ref().map(|step| step.since);
+    let progressed_at = started_at.max(last_event.map(|event| event.at));
+
+    let is_overdue = progressed_at.is_none_or(|at| now >= at + UNRESPONSIVE_MAX);
+    if is_overdue || !agents::is_unresponsive(&error) {
+        return Err(error);
+    }
+
+    ctx.retry_after = Some(UNRESPONSIVE_RETRY);
+    Ok(wait(operation, error.0.detail, now))
+}
 
 /// Returns how long a change of a serving database may wait for approval, or `None` if the setting `approve_moves` is
 /// off. Such changes follow the same policy as moves.
@@ -114,15 +142,20 @@ pub(super) async fn run_job<T: DeserializeOwned>(
     command: Command,
 ) -> ApiResult<Option<T>> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    match agents::poll(cluster, operation, step, (unit, dc), command).await? {
-        Poll::Done(result) => return Ok(Some(result)),
-        Poll::Running => {}
+    let state = agents::poll(cluster, operation, step, (unit, dc), command).await?;
+    Ok(result_or_wait(cluster, operation, state))
+}
+
+/// Returns the result of a finished command. If the replica is unreachable, logs the cause in the operation.
+fn result_or_wait<T>(cluster: &Cluster, operation: &mut Operation, state: Poll<T>) -> Option<T> {
+    match state {
+        Poll::Done(result) => Some(result),
+        Poll::Running => None,
         Poll::Unreachable(cause) => {
             wait(operation, cause, cluster.now());
+            None
         }
     }
-
-    Ok(None)
 }
 
 /// Starts or polls a long command on the unit's primary, like [`run_job`]. After a move or a failover, the command starts
@@ -149,21 +182,16 @@ pub(super) async fn run_on_serving_primary<T: DeserializeOwned + Send>(
     )
     .await
     {
-        Ok(Poll::Done(result)) => return Ok(Some(result)),
-        Ok(Poll::Running) => {}
-        Ok(Poll::Unreachable(cause)) => {
-            wait(operation, cause, cluster.now());
-        }
+        Ok(state) => Ok(result_or_wait(cluster, operation, state)),
         Err(error) => {
             // A move can have ended the command's session during the poll.
             let status = cluster.require::<UnitSpec>(id.as_str()).await?.status;
             if status.phase == Phase::Serving && status.epoch == unit.status.epoch {
                 return Err(error);
             }
+            Ok(None)
         }
     }
-
-    Ok(None)
 }
 
 /// Returns the unit, or fails if the unit's `BackupRepository` does not exist.

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use super::locks;
 use super::reindex::closed_move_rejection;
-use super::steps::{CALL_INTERVAL, change_approval};
+use super::steps::{CALL_INTERVAL, change_approval, wait_if_unresponsive};
 use crate::agents;
 use crate::dependencies::{check_extension, reported};
 
@@ -86,7 +86,7 @@ impl Workflow for UpdateWorkflow {
 
     // A cancellation keeps the new settings, and leaves the remaining restarts pending.
     const STEPS: &'static [Step<UpdateStep>] = &[
-        Step::new(UpdateStep::Preflight, "preflight").timeout_s(60),
+        Step::new(UpdateStep::Preflight, "preflight").timeout_s(360),
         Step::new(UpdateStep::Apply, "apply").timeout_s(60),
         Step::new(UpdateStep::Restart, "restart").timeout_s(1800),
     ];
@@ -124,12 +124,11 @@ impl Workflow for UpdateWorkflow {
     ) -> ApiResult<Progress> {
         match step {
             UpdateStep::Preflight => {
-                preflight(
-                    &ctx.cluster,
-                    &ctx.cluster.require::<UnitSpec>(database.as_str()).await?,
-                    change,
-                )
-                .await?;
+                let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
+                let checked = preflight(&ctx.cluster, &unit, change).await;
+                if let Err(error) = checked {
+                    return wait_if_unresponsive(ctx, operation, error);
+                }
             }
             UpdateStep::Apply => {
                 let mut unit = ctx.lock_unit(database).await?;
@@ -190,7 +189,7 @@ pub(super) async fn preflight(
         .iter()
         .find(|dc| !view.replicas.contains_key(dc))
     {
-        return Err(rejected(format!(
+        return Err(agents::unresponsive(format!(
             "the replica of {name} in {dc} is unreachable; see `dujiang status`"
         )));
     }
@@ -208,8 +207,8 @@ pub(super) async fn preflight(
         .replicas
         .get(&view.home)
         .and_then(|report| report.version.as_deref());
-    let running =
-        running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
+    let running = running
+        .ok_or_else(|| agents::unresponsive(format!("the primary of {name} does not respond")))?;
 
     if parameters::major_version(running) != parameters::major_version(version) {
         return Err(rejected(format!(
@@ -278,8 +277,14 @@ pub(super) async fn check_installed(
     version: &str,
 ) -> ApiResult<()> {
     let name = unit.id();
+    let mut calls = Vec::new();
     for dc in &unit.spec.replicas {
-        let installed: Vec<String> = agents::call(cluster, unit, dc, Command::ListVersions).await?;
+        let call = agents::call::<Vec<String>>(cluster, unit, dc, Command::ListVersions);
+        calls.push(Box::pin(call));
+    }
+
+    for (dc, installed) in unit.spec.replicas.iter().zip(join_all(calls).await) {
+        let installed = installed?;
         if !installed.iter().any(|candidate| candidate == version) {
             let found = join(installed);
             return Err(rejected(format!(
