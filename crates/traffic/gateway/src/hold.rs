@@ -7,7 +7,7 @@
 //! 2. If the attempt may have been executed, the gateway continues only for a read, or for a write with an
 //!    `Idempotency-Key` on a route that deduplicates. Otherwise it reports an unknown outcome.
 //! 3. The request waits for a new routing table, or for a short backoff if the unit is not on hold, and is then
-//!    attempted again.
+//!    attempted again. After a hold, requests take turns, the oldest request first.
 //! 4. The request fails if the unit is closed, if too many requests are held, or when the time limit is reached.
 //!
 //! For example, unit-1 is put on hold at 10:00:00.000 to move from chengdu-1 to chengdu-2. An order that arrives at
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use dujiang_routing::{Destination, Target};
 use dujiang_types::{Code, Problem};
 use http::{Response, StatusCode};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::forward::{AttemptResult, backoff, is_refusal};
@@ -111,12 +112,40 @@ impl RequestContext<'_> {
                 break give_up(outgoing, &problem);
             }
 
+            let _turn = if is_on_hold(&route) {
+                self.await_turn(outgoing).await
+            } else {
+                None
+            };
+
             retry += 1;
             outcome = self.attempt(outgoing).await;
         };
 
         self.stats.held = hold.finish();
         response
+    }
+
+    /// Waits until a held request may be forwarded, for at most `release_wait_max`. The turn ends when the result is dropped.
+    ///
+    /// If all held requests were forwarded at once, each request would open a TLS connection to the new home, and the first
+    /// commit would wait for hundreds of handshakes. Programs behind sidecars take no turns, because they may hold long polls.
+    async fn await_turn(&mut self, outgoing: &UpstreamRequest<'_>) -> Option<OwnedSemaphorePermit> {
+        let route = self.route(outgoing.request).ok()?;
+        if route.has_sidecars() {
+            return None;
+        }
+
+        let turn = route.unit()?.release.clone().acquire_owned();
+        let granted = tokio::time::timeout(self.worker.limits.release_wait_max, turn).await;
+        granted.ok()?.ok()
+    }
+}
+
+fn is_on_hold(route: &Route) -> bool {
+    match route.target {
+        Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
+        Target::Application(_) | Target::Backend(_) => false,
     }
 }
 
@@ -197,11 +226,7 @@ impl Hold {
             return Err(problem);
         }
 
-        let holds = match route.target {
-            Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
-            Target::Application(_) | Target::Backend(_) => false,
-        };
-        let delay = if holds {
+        let delay = if is_on_hold(route) {
             remaining
         } else {
             backoff(retry).min(remaining)

@@ -13,6 +13,11 @@ pub const SIDECAR_HOLD_MAX: Duration = Duration::from_secs(30);
 /// The most requests that may wait for one unavailable unit, across all threads: about 30 s at 300 requests/s. Further
 /// requests are refused as overload.
 pub const HELD_PER_UNIT_MAX: u64 = 10_000;
+/// The most requests that one thread forwards to a unit at a time when the unit's hold ends. The other held requests
+/// follow in the order of their arrival, and reuse the connections of the first requests.
+pub const RELEASED_PER_UNIT_MAX: usize = 16;
+/// The longest time that a request waits for its turn after a hold, so that slow requests cannot block the other requests.
+pub const RELEASE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The default limit on the memory for buffered request bodies, across all threads. Beyond it, bodies are not buffered
 /// in memory, and a streamed body cannot be retried. The built-in environment has the same amount again for itself.
 pub const BUFFERED_BYTES_MAX: usize = 64 << 20;

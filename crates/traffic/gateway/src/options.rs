@@ -80,6 +80,8 @@ pub struct Limits {
     /// The most requests that may wait for one unavailable unit, across all threads. Further requests are refused as
     /// overload.
     pub held_per_unit_max: u64,
+    /// The longest time that a request waits for its turn after a hold has ended.
+    pub release_wait_max: Duration,
     /// The most client connections over all threads. At the limit, the gateway closes some connections to make room for
     /// new ones.
     pub connections_max: usize,
@@ -111,6 +113,7 @@ impl Default for Limits {
         Self {
             hold_max: limits::HOLD_MAX,
             held_per_unit_max: limits::HELD_PER_UNIT_MAX,
+            release_wait_max: limits::RELEASE_WAIT_MAX,
             connections_max: limits::CONNECTIONS_MAX,
             published_connections_per_tenant_max: limits::PUBLISHED_CONNECTIONS_PER_TENANT_MAX,
             in_flight_per_unit_max: limits::IN_FLIGHT_PER_UNIT_MAX,

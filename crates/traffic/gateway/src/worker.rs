@@ -18,7 +18,7 @@ use dujiang_routing::decision::CompiledTable;
 use dujiang_service::eviction::{self, Candidate};
 use dujiang_types::HostId;
 use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::access_log::AccessLogQueue;
 use crate::calls::{EdgeView, Edges};
@@ -27,7 +27,9 @@ use crate::cutover;
 use crate::downstream::{ClientState, Clock};
 use crate::health::HealthRegistry;
 use crate::holder::Holder;
-use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK};
+use crate::limits::{
+    DRAIN_MAX, RELEASED_PER_UNIT_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK,
+};
 use crate::options::Limits;
 use crate::payload::BufferBudget;
 use crate::policies::{ApplicationPolicies, Policies};
@@ -136,6 +138,8 @@ pub(crate) struct View {
 pub(crate) struct UnitView {
     pub(crate) shard: Arc<Shard>,
     pub(crate) waiting: Arc<HoldQueue>,
+    /// The turns in which this thread forwards the requests that were held until this routing table arrived.
+    pub(crate) release: Arc<Semaphore>,
     /// The HTTP header lines with the unit's name and epoch, which are added to each forwarded request. They are
     /// rendered once per routing table.
     pub(crate) headers: Vec<u8>,
@@ -336,6 +340,7 @@ impl Worker {
             UnitView {
                 shard,
                 waiting: counts.waiting,
+                release: Arc::new(Semaphore::new(RELEASED_PER_UNIT_MAX)),
                 headers: identity.into_bytes(),
                 mesh,
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use dujiang_gateway::limits::RELEASED_PER_UNIT_MAX;
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_types::{Code, Epoch, Revision};
 use tokio::sync::Semaphore;
@@ -118,6 +119,67 @@ async fn move_under_load_loses_no_request() {
             >= 16.0
     );
     assert!(fixture.metric("dujiang_gateway_held_requests").await < 1.0);
+}
+
+/// Holds twice as many requests as may be released at a time, and then ends the hold. The instance responds to no request
+/// until `awaited` requests have arrived. Returns the numbers of these requests, in ascending order.
+async fn first_released(release_wait_max: Duration, awaited: usize) -> Vec<usize> {
+    let gate = Arc::new(Semaphore::new(0));
+    let instance_gate = gate.clone();
+    let instance = Instance::start(move |_, _| Action::Wait(instance_gate.clone())).await;
+    let fixture = Fixture::start_with(moving(1, &[instance.address], Mode::Hold, 1), |options| {
+        options.threads = 1;
+        options.limits.hold_max = TIMEOUT;
+        options.limits.release_wait_max = release_wait_max;
+    })
+    .await;
+
+    let mut clients = Vec::new();
+    for number in 1..=2 * u32::try_from(RELEASED_PER_UNIT_MAX).unwrap() {
+        let mut client = RawClient::connect(fixture.clients()).await;
+        client
+            .send(get(&format!("/{number}"), &customer(true)))
+            .await;
+        fixture
+            .metric_reaches("dujiang_gateway_held_requests", number.into())
+            .await;
+        clients.push(client);
+    }
+
+    fixture
+        .publish(moving(2, &[instance.address], Mode::Forward, 2))
+        .await;
+    wait_until("the requests arrive", || {
+        instance.requests().len() >= awaited
+    })
+    .await;
+
+    let mut numbers = Vec::new();
+    for received in instance.requests() {
+        let path = received.line().split(' ').nth(1).unwrap();
+        numbers.push(path[1..].parse().unwrap());
+    }
+
+    gate.add_permits(clients.len());
+    for client in &mut clients {
+        assert_eq!(client.response(false).await.unwrap().status, 200);
+    }
+
+    numbers.sort_unstable();
+    numbers
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn releases_the_oldest_held_requests_first() {
+    let oldest: Vec<usize> = (1..=RELEASED_PER_UNIT_MAX).collect();
+    assert_eq!(first_released(TIMEOUT, oldest.len()).await, oldest);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_requests_do_not_block_the_release() {
+    let all: Vec<usize> = (1..=2 * RELEASED_PER_UNIT_MAX).collect();
+    let wait_max = Duration::from_millis(1);
+    assert_eq!(first_released(wait_max, all.len()).await, all);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -516,7 +516,12 @@ async fn forwards_to_external_system_and_never_resends_writes() {
     );
     let listener = system.await.unwrap().into_std().unwrap();
     assert!(listener.accept().is_err(), "the write was sent again");
-    drop(listener);
+
+    // A child process that another test is starting has a copy of the socket until the child calls `exec`.
+    // Unlike closing the socket, a shutdown also ends that copy.
+    socket2::SockRef::from(&listener)
+        .shutdown(std::net::Shutdown::Both)
+        .unwrap();
     assert_eq!(client.request(&get("/legacy/1", "c")).await.status, 503);
 }
 
