@@ -3,7 +3,7 @@ import { listInstances } from '../model/application';
 import { type RecentMove, trackMoves } from '../model/moves';
 import { newestFirst } from '../model/operation';
 import type { Resource } from '../model/resource';
-import { idOf } from '../model/scope';
+import { idOf, labelOf, withNames } from '../model/scope';
 import { Traffic } from '../model/traffic';
 import type { Application, DataCenter, Deleted, Environment, Operation, Project, Status, Tenant, Zone } from './generated';
 import { session } from './session.svelte';
@@ -39,6 +39,12 @@ class LiveStore {
   /** Server time in milliseconds, which is independent of the browser's clock skew. */
   get now(): number {
     return this.status ? Date.parse(this.status.at) : Date.now();
+  }
+
+  /** A unit's name with its scope, such as `emei/loans/prod/crm`. A unit that is not in the status has only its name. */
+  unitLabel(id: string): string {
+    const metadata = this.status?.units[id]?.unit.metadata;
+    return metadata ? labelOf(metadata) : withNames(id);
   }
 
   /** Watches while the tab is visible. The returned function stops and clears the state for the next user. */

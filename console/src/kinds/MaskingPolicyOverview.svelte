@@ -15,12 +15,13 @@
 
   // Each request reads the catalogs of every primary.
   const POLL_MS = 60_000;
+  const TIMEOUT_MS = 25_000;
   const PROBLEMS_SHOWN = 20;
   const coverage = new Query<MaskingCoverage>();
   $effect(() => {
     // Reading the resource here repeats the request after an edit.
     const name = idOf(resource.metadata);
-    return coverage.poll(POLL_MS, () => get(`/v1/applications/${name}/masking`));
+    return coverage.poll(POLL_MS, () => get(`/v1/applications/${name}/masking`, TIMEOUT_MS));
   });
 
   const text = $derived(t().maintenance.masking);
@@ -59,3 +60,10 @@
 {:else if !coverage.problem}
   <Loading />
 {/if}
+
+<style>
+  p,
+  ul {
+    margin-bottom: var(--s3);
+  }
+</style>

@@ -2,11 +2,11 @@
 <script lang="ts">
   import type { HealthReport } from '../../api/generated';
   import { get } from '../../api/http';
+  import { live } from '../../api/live.svelte';
   import { Query } from '../../api/request.svelte';
   import { scopes } from '../../api/scopes.svelte';
   import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
-  import { withNames } from '../../model/scope';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
   import Section from '../ui/Section.svelte';
@@ -66,7 +66,7 @@
         <p><StatusLabel tone="warning">{serverText(warning)}</StatusLabel></p>
       {/each}
       {#each Object.entries(report.value.missing) as [id, cause] (id)}
-        <p><StatusLabel tone="warning">{text.missing(withNames(id))}</StatusLabel> {serverText(cause)}</p>
+        <p><StatusLabel tone="warning">{text.missing(live.unitLabel(id))}</StatusLabel> {serverText(cause)}</p>
       {/each}
       <HealthTable label={translate(text.topics, selected.topic)} report={report.value} />
       {#if report.value.is_truncated}<p class="muted">{text.truncated}</p>{/if}

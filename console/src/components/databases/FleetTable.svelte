@@ -8,7 +8,6 @@
   import { summarizeDatabase } from '../../model/backup';
   import { formatBytes } from '../../model/format';
   import { pathTo } from '../../model/routes';
-  import { withNames } from '../../model/scope';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -31,7 +30,7 @@
   <Table label={text.fleet} {columns} {items} key={([name]) => name}>
     {#snippet row([name, view])}
       {@const summary = summarizeDatabase(view, live.status?.units[name])}
-      <td><a href={pathTo('units', name)}>{withNames(name)}</a></td>
+      <td><a href={pathTo('units', name)}>{live.unitLabel(name)}</a></td>
       <td>{view.slots.join(', ') || t().maintenance.noSlots}</td>
       <td>{summary.versions.join(', ') || '–'}</td>
       <td class="number">{size(summary.bytes)}</td>

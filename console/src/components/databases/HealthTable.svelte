@@ -2,11 +2,11 @@
 <script lang="ts">
   import type { HealthFormat, HealthReport, StatementPlan } from '../../api/generated';
   import { apiPath, get } from '../../api/http';
+  import { live } from '../../api/live.svelte';
   import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
   import { formatMetric, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
-  import { withNames } from '../../model/scope';
   import Dialog from '../ui/Dialog.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
@@ -36,7 +36,7 @@
 
 <Table {label} columns={[t().fields.unit, ...headings]} items={report.rows}>
   {#snippet row({ unit, values })}
-    <td><a href={pathTo('units', unit)}>{withNames(unit)}</a></td>
+    <td><a href={pathTo('units', unit)}>{live.unitLabel(unit)}</a></td>
     {#each report.columns as { name, format } (name)}
       {@const value = values[name]}
       <td class:number={isNumeric(format)} class:statement={name === 'statement'}>

@@ -17,7 +17,7 @@ export const messages = {
   },
   changeFeeds: {
     unit: 'Unit',
-    lag: 'Lag in seconds',
+    lag: 'Lag seconds',
     backlog: 'Backlog',
     limit: 'Limit',
     reason: 'Reason',
