@@ -14,7 +14,7 @@ BENCHMARKS = {
     "transfers": Benchmark(
         "Single transfers per second, against pgbench",
         partial(ledger.transfers, SINGLE),
-        at_least(1.2),
+        at_least(2),
         Size(100_000),
         bytes_max=PAYMENT_BYTES_MAX,
     ),
@@ -27,7 +27,7 @@ BENCHMARKS = {
         bytes_max=PAYMENT_BYTES_MAX,
     ),
     "bulk-transfers": Benchmark(
-        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(3), Size(100_000)
+        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(4), Size(100_000)
     ),
     # A round takes about a minute, and no cache affects the expiry of a lease.
     "failover": Benchmark(

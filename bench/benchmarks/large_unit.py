@@ -2,12 +2,16 @@
 
 import contextlib
 import dataclasses
+import shutil
+import statistics
 import time
+import traceback
+import urllib.error
 
 from ..comparison import number
 from ..systems import memory, wait_until
 from ..systems.bank import SINGLE, Bank
-from ..systems.dujiang import PATIENCE
+from ..systems.dujiang import DATA_CENTERS, PATIENCE
 from ..systems.postgres import ReplicatedPostgres
 from ..systems.probe import sample_write_gap
 from . import cutovers, ledger
@@ -20,54 +24,128 @@ MEMORY_MIB_MIN = 256
 PGBENCH_ACCOUNT_BYTES = 157
 END_OF_DAY_S_MAX = 3600
 COPY = "benchmark"
+# The disk space that a split needs, as a multiple of the unit's data: three new replicas with their WAL, a backup and the archive.
+SPLIT_SPACE_FACTOR = 4.5
 
 
 @contextlib.contextmanager
 def start(size):
     memory.require_disk()
-    with Bank(size.accounts, units=1) as bank, contextlib.ExitStack() as peers:
+    # No failover is measured here. The example's own profile keeps a stall of the shared disk from causing one.
+    with Bank(size.accounts, units=1, timing="patient") as bank, contextlib.ExitStack() as peers:
         data_bytes = bank.database_bytes()
         memory_mib = max(data_bytes // DATA_PER_MEMORY // memory.MIB, MEMORY_MIB_MIN)
+        _progress(bank, f"limiting {data_bytes / 1e6:,.0f} MB of data to {memory_mib} MiB of memory")
         bank.set_memory(UNIT, memory_mib)
 
         # The peer has as many bytes and as much memory, and so more accounts.
+        _progress(bank, "loading the peer")
         postgres = peers.enter_context(ReplicatedPostgres(bank.settings(), data_bytes // PGBENCH_ACCOUNT_BYTES, memory_mib))
-        for data in [*bank.data.glob(f"dc/*/units/{UNIT}/pgdata"), *postgres.directories()]:
-            memory.start_cold(data, memory_mib)
+        for data in [*(_data_directory(bank, dc) for dc in DATA_CENTERS), *postgres.directories()]:
+            memory.require_limit(data, memory_mib)
+            memory.start_cold(data)
+
+        _progress(bank, "calibrating the peer")
+        ours, peer = ledger.sides(bank, postgres, SINGLE, size)
+        rates = []
+
+        def sample():
+            result = ours.sample()
+            rates.append(result.value)
+            return result
 
         def operate():
             # The restore and the split need the peer's disk space.
+            _progress(bank, "removing the peer")
             peers.close()
-            return _operate(bank, size)
+            return _operate(bank, cutovers.MOVE_LOAD * statistics.median(rates[-size.rounds:]))
 
-        ours, peer = ledger.sides(bank, postgres, SINGLE, size)
         limit = f" and {memory_mib:,} MiB of memory"
-        yield dataclasses.replace(ours, data=ours.data + limit, afterwards=operate), dataclasses.replace(peer, data=peer.data + limit)
+        yield (
+            dataclasses.replace(ours, data=ours.data + limit, sample=sample, afterwards=operate),
+            dataclasses.replace(peer, data=peer.data + limit),
+        )
 
 
-def _operate(bank, size):
-    """Yields a note for each operation."""
+def _data_directory(bank, dc):
+    return bank.data / "dc" / dc / "units" / UNIT / "pgdata"
+
+
+def _progress(bank, text):
+    print(f"{time.strftime('%T')} {text}; {shutil.disk_usage(bank.data).free / 1e9:.1f} GB of disk are free", flush=True)
+
+
+def _operate(bank, rate):
+    """Yields a note for each operation. The set-up is expensive, so a failure is raised only after the remaining operations."""
     account = bank.account(UNIT)
 
-    rate = cutovers.MOVE_LOAD * bank.sample_transfers(SINGLE, size.seconds).value
-    for _ in range(2):
-        move = cutovers.sample_loaded_move(bank, account, rate)
-        yield f"Move at {rate:.0f} transfers per second: write gap {number(move.value)} s, {move.failed_requests} failed writes"
+    def move():
+        gap = cutovers.sample_loaded_move(bank, account, rate)
+        return f"write gap {number(gap.value)} s, {gap.failed_requests} failed writes"
 
-    def measure(title, operation):
+    def measure(operation):
         bank.wait_healthy()
         started_at = time.monotonic()
         gap = sample_write_gap(bank.writer(account), operation, bank.data)
-        return f"{title}: {time.monotonic() - started_at:.0f} s, write gap {number(gap.value)} s, {gap.failed_requests} failed writes"
+        return f"{time.monotonic() - started_at:.0f} s, write gap {number(gap.value)} s, {gap.failed_requests} failed writes"
 
-    yield measure("End of day", lambda: _close_day(bank, account))
-    yield measure("Full backup", lambda: bank.run("db", "backup", UNIT, "--full", *PATIENCE))
-    yield measure("Restore into a copy", lambda: bank.run("db", "restore", UNIT, "--name", COPY, *PATIENCE))
-    bank.run("db", "delete-copy", UNIT, COPY)
-    yield measure("Split", lambda: bank.run("unit", "split", UNIT, *PATIENCE))
+    def measure_command(*arguments):
+        return measure(lambda: print(bank.run(*arguments, *PATIENCE), flush=True))
+
+    def restore():
+        result = measure_command("db", "restore", UNIT, "--name", COPY)
+        bank.run("db", "delete-copy", UNIT, COPY)
+        return result
+
+    def split():
+        data_bytes = bank.database_bytes()
+        replicas = len(DATA_CENTERS)
+        if shutil.disk_usage(bank.data).free < SPLIT_SPACE_FACTOR * data_bytes:
+            bank.remove_replica(UNIT, DATA_CENTERS[-1])
+            replicas -= 1
+            _progress(bank, f"the disk is too small, so the split has {replicas} replicas")
+        return f"{measure_command('unit', 'split', UNIT)}, with {data_bytes / 1e6:,.0f} MB and {replicas} replicas"
+
+    operations = {
+        f"Move at {rate:.0f} transfers per second": move,
+        f"Second move at {rate:.0f} transfers per second": move,
+        "End of day": lambda: measure(lambda: _close_day(bank, account)),
+        "Full backup": lambda: measure_command("db", "backup", UNIT, "--full"),
+        "Restore into a copy": restore,
+        "Split": split,
+    }
+    failed = []
+    for title, operation in operations.items():
+        _progress(bank, title)
+        try:
+            yield f"{title}: {operation()}"
+        except (RuntimeError, OSError):
+            traceback.print_exc()
+            failed.append(title)
+
+    _progress(bank, "the operations have ended")
+    if failed:
+        raise RuntimeError(f"these operations failed: {', '.join(failed)}")
 
 
 def _close_day(bank, account):
     path = f"/v1/accounts/{account}/business-day"
-    bank.request("POST", f"{path}/cut-off", {"day": bank.request("GET", path)["open"]})
-    wait_until("the business day is closed", lambda: "closing" not in bank.request("GET", path), END_OF_DAY_S_MAX, interval_s=1)
+    day = bank.request("GET", path)["open"]
+    bank.request("POST", f"{path}/cut-off", {"day": day})
+    steps = set()
+
+    def is_closed():
+        try:
+            state = bank.request("GET", path)
+        except urllib.error.HTTPError as error:
+            print(f"cannot read the business day: {error}", flush=True)
+            return False
+
+        if "set_aside" in state:
+            raise RuntimeError(f"the end of day has skipped accounts, such as {state['set_aside'][0]}")
+        if "closing" in state and (step := state["closing"]["step"]) not in steps:
+            steps.add(step)
+            _progress(bank, f"the end of day is at the step {step}")
+        return state.get("closed") == day
+
+    wait_until("the business day is closed", is_closed, END_OF_DAY_S_MAX, interval_s=1)

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import time
 
 from .. import ROOT, Unsupported
@@ -21,6 +22,8 @@ UPGRADE_PAUSE_S = 1
 # The writes that must succeed in each unit before and after an event.
 WRITES = 3
 IDLE_S = 10
+# With the default of 60 s, 96 idle replicas would write 400 MB of padding a minute to one disk.
+ARCHIVE_TIMEOUT_S = 600
 
 
 @contextlib.contextmanager
@@ -34,6 +37,7 @@ def start(size):
         for _ in range(size.rounds):
             wait_until_quiet(size.seconds)
             baseline.append(small.sample_loss())
+            print(f"sample, {EXAMPLE_UNITS} units: {number(baseline[-1].value)}", flush=True)
 
     with _Fleet(size.units) as large:
         yield (
@@ -48,6 +52,48 @@ class _Fleet(Dujiang):
     def __init__(self, units):
         environment = {"DUJIANG_PG_PATH": f"{OLD_BIN}:{NEW_BIN}", "DUJIANG_PGBACKREST": str(NEW_PGBACKREST)}
         super().__init__(environment, units, version=OLD_VERSION)
+
+    def _manifest(self):
+        backups = self.directory / "backups"
+        backups.mkdir()
+        backups.chmod(0o755)
+
+        spec = {"path": str(backups), "schedule": {"archive_timeout_s": ARCHIVE_TIMEOUT_S}}
+        return f"{super()._manifest()}---\nkind: BackupRepository\nmetadata: {{ name: default }}\nspec: {json.dumps(spec)}\n"
+
+    def _finish_first_backups(self):
+        if self._unit_count <= EXAMPLE_UNITS:
+            super()._finish_first_backups()
+            return
+
+        # The schedule has backed up most units while the other units were starting.
+        for unit in self._units_without_backup():
+            if unit in self._units_without_backup():
+                self.run("db", "backup", unit, *PATIENCE)
+
+        self._prevent_test_restore()
+        wait_until_quiet(2 * IDLE_S)
+        self.wait_healthy()
+
+    def _units_without_backup(self):
+        def has_backup(view):
+            status = view["replicas"].get(view["home"], {}).get("backups") or {}
+            return (status.get("series") or {}).get("backups")
+
+        return [unit for unit, view in json.loads(self.run("db", "list", "-o", "json")).items() if not has_backup(view)]
+
+    def _prevent_test_restore(self):
+        """A test restore would copy all units at once. The schedule starts none while another test restore is paused."""
+        try:
+            name = json.loads(self.run("db", "verify", "unit-1", "--no-wait", "-o", "json"))["metadata"]["name"]
+        except RuntimeError as rejection:
+            scheduled = re.search(r"(verify-backup-\S+) is in progress", str(rejection))
+            if not scheduled:
+                raise
+            name = scheduled[1]
+
+        status = json.loads(self.run("operation", "pause", name, "-o", "json"))["status"]
+        print(f"the test restore is paused at the step {status.get('step')}", flush=True)
 
     def _start(self):
         super()._start()
@@ -76,15 +122,30 @@ class _Fleet(Dujiang):
             with CpuTimer(self.data) as timer:
                 _wait_for_writes(probes)
 
+        # The log keeps this result even if the recovery fails.
+        gap_s, failures = _worst(probes, started_at)
+        print(f"{len(affected)} units have failed over: write gap {number(gap_s)} s, {failures} failed writes", flush=True)
+
         self.revive(LOST)
         self.wait_healthy()
+        print(f"{LOST} has rejoined {time.monotonic() - started_at:.0f} s after its loss", flush=True)
         self.run("platform", "failback", *PATIENCE)
         self.wait_healthy()
 
-        gap_s, failures = _worst(probes, started_at)
         return timer.sample(gap_s, 1, failed_requests=failures)
 
+    def _select_patient_timing(self):
+        """On a saturated machine, a primary can need longer to stop than the profile `fast` allows a move."""
+        documents = (self.directory / "manifest.yaml").read_text().split("\n---\n")
+        settings = next(document for document in documents if "kind: Settings" in document)
+        self.run("apply", "--filename", "-", stdin=settings.replace("timing: fast", "timing: patient"))
+
     def upgrade(self):
+        self._select_patient_timing()
+
+        # Each host's first check of the new release runs initdb, which can time out on a saturated machine.
+        self.wait_until_accepted("db", "upgrade", "unit-1", "--to", NEW_VERSION)
+
         with self._probing(self._accounts, UPGRADE_PAUSE_S) as probes:
             started_at = time.monotonic()
             self.run("db", "upgrade", "--all", "--to", NEW_VERSION, *PATIENCE)

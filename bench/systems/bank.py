@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -33,9 +34,11 @@ SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchro
             "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
 
 UNDELIVERED_MESSAGES = "SELECT count(*) FROM outbox.pending"
-# The payees that were credited from :start to :end, in Unix seconds.
-CREDITS = """SELECT count(*) FROM postings
-    WHERE kind IN ('transfer', 'transfer_in') AND created_at BETWEEN to_timestamp(:start) AND to_timestamp(:end)"""
+NEWEST_ENTRY = "SELECT coalesce(newest_entry(), 0)"
+# The payees that were credited from :start to :end, in Unix seconds. Without the entry number :after, the query would read all
+# postings, and evict the accounts from the cache.
+CREDITS = """SET enable_seqscan = off; SELECT count(*) FROM postings
+    WHERE first_entry > :after AND kind IN ('transfer', 'transfer_in') AND created_at BETWEEN to_timestamp(:start) AND to_timestamp(:end)"""
 DATABASE_BYTES = "SELECT pg_database_size(current_database())"
 WAL_BYTES = "SELECT pg_current_wal_lsn() - '0/0'"
 SWITCH_WAL = "SELECT pg_switch_wal() - '0/0'"
@@ -50,8 +53,8 @@ UNAGGREGATED_CHUNKS = "SELECT greatest(newest_entry() - aggregated_through, 0) /
 class Bank(Dujiang):
     """The platform with `accounts` current accounts, which are spread over its units."""
 
-    def __init__(self, accounts, environment=None, units=EXAMPLE_UNITS):
-        super().__init__(environment, units)
+    def __init__(self, accounts, environment=None, **platform):
+        super().__init__(environment, **platform)
         self._ready_s += accounts // SETTLING_RATE_MIN
         self._accounts = accounts
         # The home of each unit at the start.
@@ -150,11 +153,23 @@ class Bank(Dujiang):
 
     def set_memory(self, unit, memory_mib):
         """Changes the memory budget of a unit's replicas, and restarts them."""
-        spec = self.units()[unit]["unit"]["spec"] | {"memory_mib": memory_mib}
-        self.run("apply", "--filename", "-", stdin=json.dumps({"kind": "Unit", "metadata": {"name": unit}, "spec": spec}))
+        self._change_spec(unit, memory_mib=memory_mib)
         self.run("db", "restart", unit, *PATIENCE)
         self.wait_healthy()
         self._homes[unit] = self.home(unit)
+
+    def remove_replica(self, unit, dc):
+        """Removes a standby, and frees its disk space."""
+        replicas = self.units()[unit]["unit"]["spec"]["replicas"]
+        self._change_spec(unit, replicas=[other for other in replicas if other != dc])
+
+        data = self.data / "dc" / dc / "units" / unit / "pgdata"
+        wait_until(f"the replica in {dc} has stopped", lambda: not _is_running(data))
+        shutil.rmtree(data, ignore_errors=True)
+
+    def _change_spec(self, unit, **fields):
+        spec = self.units()[unit]["unit"]["spec"] | fields
+        self.run("apply", "--filename", "-", stdin=json.dumps({"kind": "Unit", "metadata": {"name": unit}, "spec": spec}))
 
     def describe_data(self, unit=None):
         """The seeded accounts and the size of the primaries, of one unit or of all."""
@@ -183,6 +198,7 @@ class Bank(Dujiang):
         """
         self._wait_for_deliveries()
         bytes_before = self._written_bytes()
+        newest_entries = {unit: self._query(NEWEST_ENTRY, [unit]) for unit in self._homes}
 
         with CpuTimer(self.data) as timer, self._saturate(workload, seconds) as client:
             text, _ = client.communicate()
@@ -194,7 +210,7 @@ class Bank(Dujiang):
         start = end - responses["seconds"]
 
         self._wait_for_deliveries()
-        credits = self._query(CREDITS, start=start, end=end)
+        credits = sum(self._query(CREDITS, [unit], after=entry, start=start, end=end) for unit, entry in newest_entries.items())
         # The bytes include the transfers that were completed after the sample.
         share = credits / max(responses["done"], 1)
         written = {name: size * share for name, size in (self._written_bytes() - bytes_before).items()}
@@ -212,6 +228,15 @@ class Bank(Dujiang):
                     raise RuntimeError("the load generator ended early")
             finally:
                 client.kill()
+
+
+def _is_running(data):
+    """Whether a server runs in the data directory `data`."""
+    try:
+        os.kill(int((data / "postmaster.pid").read_text().split()[0]), 0)
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return True
 
 
 def _slot_range(view):

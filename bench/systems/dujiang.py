@@ -35,10 +35,11 @@ READY_S_PER_UNIT = 20
 class Dujiang:
     """A platform that serves within the context, and is removed afterwards. Its processes get the variables of `environment`.
 
-    The bank has `units` units, which run the PostgreSQL release `version`, or else the host's default.
+    The bank has `units` units, which run the PostgreSQL release `version`, or else the host's default. `timing` names the timing profile.
     """
 
-    def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None):
+    def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None, timing="fast"):
+        self._timing = timing
         self._unit_count = units
         self._version = version
         self._ready_s = max(READY_S, READY_S_PER_UNIT * units)
@@ -62,13 +63,15 @@ class Dujiang:
             self.run("down", check=False)
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _start(self):
-        # Published times are those of the default timing profile.
-        example = EXAMPLE.read_text().replace("timing: patient", "timing: fast")
+    def _manifest(self):
+        example = without_cut_off(EXAMPLE.read_text()).replace("timing: patient", f"timing: {self._timing}")
         if self._unit_count != EXAMPLE_UNITS or self._version:
             example = with_units(example, self._unit_count, self._version)
+        return example
+
+    def _start(self):
         manifest = self.directory / "manifest.yaml"
-        manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", example))
+        manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", self._manifest()))
 
         started_at = time.monotonic()
         try:
@@ -114,7 +117,7 @@ class Dujiang:
                 missing = failed
             if time.monotonic() > deadline:
                 raise TimeoutError(f"not healthy after {self._ready_s} s: {missing}")
-            time.sleep(0.2)
+            time.sleep(0.2 if self._unit_count <= EXAMPLE_UNITS else 1)
 
     def wait_until_accepted(self, *request):
         """Waits until the control plane would accept the command. For example, it rejects a move while the target lags."""
@@ -127,7 +130,7 @@ class Dujiang:
                 return False
             return True
 
-        wait_until(f"dujiang {' '.join(request)} is accepted", is_accepted, self._ready_s)
+        wait_until(f"dujiang {' '.join(request)} is accepted", is_accepted, interval_s=0.5)
 
     def kill(self, dc):
         """Powers a data center off: the supervisor kills its processes and does not restart them."""
@@ -189,6 +192,11 @@ class Dujiang:
         gateways = self.gateways(exclude)
         return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account,
                                          self.tls, self._authorization)
+
+
+def without_cut_off(manifest):
+    """Makes the bank's cut-offs manual. A bank that starts in the evening would otherwise close its day at once, and refuse a second cut-off."""
+    return re.sub(r'--cut-off, "[\d:]+", ', "", manifest)
 
 
 def with_units(manifest, count, version=None):

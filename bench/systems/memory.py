@@ -40,16 +40,19 @@ def cgroup(limit_mib):
         directory.rmdir()
 
 
-def start_cold(data, limit_mib):
-    """Checks the limit of the server in the data directory `data`, and drops its files from the page cache.
-
-    A page that another process has cached, such as pg_basebackup, would not count toward the server's limit.
-    """
+def require_limit(data, limit_mib):
+    """Raises RuntimeError unless the kernel limits the server in the data directory `data` to `limit_mib`."""
     postmaster = (data / "postmaster.pid").read_text().split()[0]
     limit = (_cgroup_of(postmaster) / LIMIT_FILE).read_text().strip()
     if limit != str(limit_mib * MIB):
         raise RuntimeError(f"the server in {data} has the memory limit {limit} instead of {limit_mib} MiB")
 
+
+def start_cold(data):
+    """Drops the files of the data directory `data` from the page cache.
+
+    A page that another process has cached, such as pg_basebackup, would not count toward the server's limit.
+    """
     for path in data.glob("base/*/*"):
         with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
             os.fsync(file)

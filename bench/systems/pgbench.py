@@ -26,17 +26,23 @@ class Pgbench:
         self._target = target
         self._accounts = accounts
 
-    def sql(self, statement):
-        return _output([postgres_bin() / "psql", "-XAtq", "--set=ON_ERROR_STOP=1", "--command", statement, self._target]).strip()
+    def sql(self, statement, stdin=None):
+        return _output([postgres_bin() / "psql", "-XAtq", "--set=ON_ERROR_STOP=1", "--command", statement, self._target], stdin).strip()
 
     def initialize(self):
         _output([postgres_bin() / "pgbench", "--initialize", "--init-steps=dt", self._target])
         self.sql(f"""
             INSERT INTO pgbench_branches (bid, bbalance) SELECT id, 0 FROM generate_series(1, {BRANCHES}) AS id;
             INSERT INTO pgbench_tellers (tid, bid, tbalance)
-                SELECT id, id % {BRANCHES} + 1, 0 FROM generate_series(1, {BRANCHES * TELLERS_PER_BRANCH}) AS id;
-            INSERT INTO pgbench_accounts (aid, bid, abalance, filler)
-                SELECT id, id % {BRANCHES} + 1, 0, '' FROM generate_series(1, {self._accounts}) AS id""")
+                SELECT id, id % {BRANCHES} + 1, 0 FROM generate_series(1, {BRANCHES * TELLERS_PER_BRANCH}) AS id""")
+
+        # As in pgbench's own load, frozen rows spare the vacuum from writing every page again.
+        rows = f"BEGIN {{ for (id = 1; id <= {self._accounts}; id++) print id, id % {BRANCHES} + 1, 0, filler }}"
+        with subprocess.Popen(["awk", "-v", "OFS=\t", rows], stdout=subprocess.PIPE) as source:
+            self.sql("TRUNCATE pgbench_accounts; COPY pgbench_accounts FROM STDIN (FREEZE)", source.stdout)
+        if source.returncode != 0:
+            raise RuntimeError(f"awk ended with {source.returncode}")
+
         _output([postgres_bin() / "pgbench", "--initialize", "--init-steps=vp", self._target])
 
     def data(self):
@@ -62,8 +68,8 @@ class Pgbench:
         return timer.sample(float(re.search(r"tps = ([\d.]+) \(without", text)[1]), committed)
 
 
-def _output(command):
-    done = subprocess.run(command, capture_output=True, text=True)
+def _output(command, stdin=None):
+    done = subprocess.run(command, stdin=stdin, capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"{command[0]} ended with {done.returncode}: {done.stderr}{done.stdout}")
     return done.stdout

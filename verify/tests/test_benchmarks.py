@@ -35,6 +35,11 @@ class BulkAccounts(unittest.TestCase):
             self.assertEqual(int(number[:5]), zlib.crc32(customer.encode()) % 16384)
 
 
+class CutOff(unittest.TestCase):
+    def test_example_loses_its_automatic_cut_off(self):
+        self.assertNotIn("--cut-off", dujiang.without_cut_off(dujiang.EXAMPLE.read_text()))
+
+
 class Statistics(unittest.TestCase):
     def test_each_summand_must_meet_the_target(self):
         def side(**summands):
