@@ -39,6 +39,19 @@ WITH RECURSIVE dropped (class, object) AS (
 )
 TABLE dropped;
 
+-- Identifies the attributes of all composite types within a column's type, also in arrays, domains and ranges. Adding or
+-- dropping such an attribute changes the column's value in every row.
+CREATE FUNCTION nested_attributes(column_type oid) RETURNS text STABLE BEGIN ATOMIC
+    WITH RECURSIVE nested (type) AS (
+        SELECT column_type
+        UNION SELECT part.* FROM nested JOIN pg_type AS t ON t.oid = type, LATERAL (
+            SELECT typelem UNION ALL SELECT typbasetype
+            UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
+            UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0) AS part)
+    SELECT string_agg(format('%s.%s', attrelid, attnum), ' ' ORDER BY attrelid, attnum)
+    FROM nested JOIN pg_type AS t ON t.oid = type JOIN pg_attribute ON attrelid = typrelid AND attnum > 0 AND NOT attisdropped;
+END;
+
 -- Each declared table and its partitions. The view reads only catalog tables, so it needs no lock and sees one snapshot.
 CREATE VIEW relations AS
 WITH RECURSIVE tree (feed, name, relation, is_root, is_detaching) AS (
@@ -61,7 +74,7 @@ SELECT tree.*, CASE
     CASE WHEN relkind = 'r' THEN '{INSERT,UPDATE,DELETE,TRUNCATE}'::text[] WHEN is_root THEN '{TRUNCATE}' ELSE '{}' END AS events,
     jsonb_build_object('table', name, 'columns', ARRAY(
         SELECT jsonb_build_object('name', attname, 'type', format('%I.%I', nspname, typname), 'modifier', atttypmod,
-            'is_virtual', attgenerated = 'v')
+            'is_virtual', attgenerated = 'v', 'attributes', CASE WHEN nspname <> 'pg_catalog' THEN nested_attributes(atttypid) END)
         FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid JOIN pg_namespace AS n ON n.oid = typnamespace
         WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum)) AS layout,
     relnatts AS last_column,
@@ -127,6 +140,7 @@ DECLARE
     surplus surplus_triggers;
 BEGIN
     PERFORM check_new_columns();
+    PERFORM check_column_types();
     FOR target IN SELECT * FROM relations WHERE feed IN (SELECT id FROM feeds WHERE epoch IS NOT NULL) LOOP
         IF target.obstacle IS NOT NULL THEN
             PERFORM stop(target.feed, target.obstacle);

@@ -35,6 +35,26 @@ BEGIN
 END
 $$;
 
+-- A type can change without a rewrite of the table, and the stored bytes then mean another value: the integer -1 becomes the
+-- OID 4294967295. Only text and varchar are interchangeable. This check must also run before `attach` stores the new layout.
+CREATE FUNCTION check_column_types() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    changed record;
+BEGIN
+    FOR changed IN
+        SELECT feed, name, relation, present ->> 'name' AS column_name
+        FROM relations JOIN feeds ON feeds.id = feed JOIN layouts ON layouts.id = split_part(installed[1], ' ', 1)::bigint,
+            jsonb_array_elements(layouts.layout -> 'columns') AS known, jsonb_array_elements(relations.layout -> 'columns') AS present
+        WHERE epoch IS NOT NULL AND layouts.layout <> relations.layout AND known -> 'name' = present -> 'name'
+            AND (known -> 'type', known -> 'attributes') <> (present -> 'type', present -> 'attributes')
+            AND NOT ARRAY[known ->> 'type', present ->> 'type'] <@ ARRAY['pg_catalog.text', 'pg_catalog."varchar"']
+    LOOP
+        PERFORM stop(changed.feed, format('the new type of the column %s has changed the existing rows of %s', changed.column_name, changed.name))
+        WHERE pg_relation_size(changed.relation) > 0;
+    END LOOP;
+END
+$$;
+
 -- No event can describe the truncation of one partition. The truncation of a whole table also fires the trigger of each
 -- partition, but has captured its own event by then.
 CREATE FUNCTION after_partition_truncate(feed_id bigint, transaction_id bigint, layout_id bigint) RETURNS void

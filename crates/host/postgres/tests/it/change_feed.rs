@@ -194,6 +194,19 @@ async fn feed_stops_instead_of_skipping_changes() {
              UPDATE orders SET note = 'x'; CREATE TABLE unrelated ()",
             "temporary object",
         ),
+        (
+            "ALTER TABLE orders ADD count int; ALTER TABLE orders ALTER count TYPE oid",
+            "type of the column count",
+        ),
+        (
+            "CREATE TYPE address AS (city text, zip text); CREATE DOMAIN place AS address; ALTER TABLE orders ADD places place[];
+             ALTER TYPE address DROP ATTRIBUTE zip, ADD ATTRIBUTE zip text",
+            "type of the column places",
+        ),
+        (
+            "CREATE TABLE person (name text); ALTER TABLE orders ADD buyer person; ALTER TABLE person ADD age int",
+            "type of the column buyer",
+        ),
         ("ALTER TABLE orders DETACH PARTITION filled", "detached"),
         ("TRUNCATE first", "truncated"),
         ("DROP TABLE first", "dropped"),
