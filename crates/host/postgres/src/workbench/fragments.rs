@@ -22,7 +22,7 @@ macro_rules! is_platform_statement {
             OR query ~ '^(BEGIN|COMMIT|ROLLBACK|SET|RESET|DISCARD|DEALLOCATE|EXPLAIN EXECUTE explained)\M'
             OR query ~ '\moutbox\.(checkpoint|settle|jobs|messages_position_seq)\M'
             OR query ~ '^SELECT (pg_logical_emit_message\(|\$1::pg_catalog\.regproc::)'
-            OR query ~ '\mdujiang\.(?!next_counter|counter_time)')"
+            OR query ~ '\mpg_dujiang_feed\.|\mdujiang\.(?!next_counter|counter_time)')"
     };
 }
 
