@@ -252,7 +252,7 @@ fn database_fault(view: &View, home: &ReplicaReport) -> Option<Finding> {
 /// The fault of a database that has reached its size limit. An operator must act: a move would not help, because the
 /// limit is the same in every data center.
 fn size_limit(home: &ReplicaReport) -> Option<Finding> {
-    let message = "the database has reached its size limit, and can only be read or emptied; see the runbook DatabaseFull";
+    let message = "the database has reached its size limit, and refuses new data; see the runbook DatabaseFull";
 
     home.health
         .size_limit_reached
