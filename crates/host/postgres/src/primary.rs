@@ -341,6 +341,18 @@ impl Replica {
             .map(drop)
     }
 
+    /// Runs a checkpoint if this primary has completed none since its promotion. Until then, the control file names the
+    /// old timeline, and pgBackRest refuses to start a backup.
+    pub(crate) async fn checkpoint_new_timeline(&self) -> Result<(), PostgresError> {
+        let is_outdated = "SELECT FROM pg_control_checkpoint()
+            WHERE lpad(upper(to_hex(timeline_id)), 8, '0') <> left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+        let session = self.new_session().await?;
+        if session.exists("checkpoint", is_outdated).await? {
+            Box::pin(self.checkpoint()).await?;
+        }
+        Ok(())
+    }
+
     /// Checks that the primary can still write, by committing a small update to its local disk without waiting for
     /// standbys. Fails if that takes longer than the `probe_ms_max` of the timing profile.
     pub async fn write_probe(&self) -> Result<(), PostgresError> {

@@ -374,6 +374,7 @@ impl Archiver {
             "--type=diff"
         };
 
+        Box::pin(repository.replica.checkpoint_new_timeline()).await?;
         repository.run_long(stanza, &["backup", kind]).await?;
 
         let label = repository
