@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod ports;
 pub mod proc;
 pub mod process;
+pub mod proxy_protocol;
 pub mod s3;
 pub mod sandbox;
 pub mod shares;

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::host::HostSpec;
 use crate::network::AddressRange;
 use crate::platform::TimingProfile;
+use crate::proxies::TrustedProxies;
 use crate::unit::{FailoverPolicy, UnitSpec};
 use crate::{Kind as _, Resource};
 
@@ -51,6 +52,9 @@ pub struct SettingsSpec {
     /// The OpenID Connect provider through which users sign in to the console.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<OidcConfig>,
+    /// The load balancers in front of the gateways and the console, which are trusted to name a client's address.
+    #[serde(skip_serializing_if = "TrustedProxies::is_empty")]
+    pub proxies: TrustedProxies,
     /// The control plane of a platform on one machine. Cannot change.
     pub control: ControlSettings,
     /// Command prefixes with which `up` starts the agents of data centers. Each must `exec` the agent. Cannot change.

@@ -2,7 +2,7 @@
 //! weight.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -133,6 +133,10 @@ pub struct DnsEndpoint {
     /// The gateway's IP address, which DNS responses give to clients and resolvers.
     #[schema(value_type = String)]
     pub address: IpAddr,
+    /// The gateway's IPv6 address, if its host has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub ipv6_address: Option<Ipv6Addr>,
     /// Address for health checks by other gateways.
     #[schema(value_type = String)]
     pub health: SocketAddr,
@@ -260,6 +264,7 @@ mod tests {
         let endpoint = |name: &str, region_name: &str, number: u8| {
             let address = IpAddr::from([10, 0, number, 1]);
             let endpoint = DnsEndpoint {
+                ipv6_address: None,
                 dc: dc(name),
                 region: region(region_name),
                 address,

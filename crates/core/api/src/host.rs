@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 
 use dujiang_types::keys::HostPublicKey;
@@ -40,6 +40,10 @@ pub struct HostSpec {
     /// The advertised address, within the data center's network. The host's certificates are issued for it.
     #[schema(value_type = String, example = "10.1.0.11")]
     pub address: IpAddr,
+    /// An IPv6 address of the host, on which its gateways also accept clients. DNS advertises it in AAAA records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "2001:db8:1::11")]
+    pub ipv6_address: Option<Ipv6Addr>,
     /// Whether the host also runs a control server and an etcd member, and therefore holds the platform's CA keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control: bool,

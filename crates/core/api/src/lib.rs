@@ -48,6 +48,7 @@ pub mod parameters;
 pub mod platform;
 pub mod process;
 pub mod protocol;
+pub mod proxies;
 pub mod publication;
 pub mod rate_limit;
 pub mod readiness;

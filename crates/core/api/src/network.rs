@@ -1,11 +1,11 @@
-//! IPv4 networks in CIDR notation: the networks of data centers, and the address ranges of DNS clients.
+//! Networks in CIDR notation: the networks of data centers, and the address ranges of clients.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
 use dujiang_types::ParseError;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -94,5 +94,61 @@ impl AddressRange {
     /// The number of leading bits that all addresses of the range share, such as 24 for `10.1.0.0/24`.
     pub fn prefix(self) -> u8 {
         self.0.prefix_len()
+    }
+}
+
+/// A range of IPv4 or IPv6 addresses, such as `10.9.0.0/24` or `2001:db8::/48`. A single address needs no prefix length.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(try_from = "String", into = "String")]
+#[schema(value_type = String, example = "10.9.0.0/24")]
+pub struct IpRange(IpNet);
+
+impl IpRange {
+    /// Whether the range contains the address, which may be IPv4-mapped.
+    pub fn contains(self, address: IpAddr) -> bool {
+        self.0.contains(&address.to_canonical())
+    }
+
+    /// Whether the range has all IPv4 addresses, or all IPv6 addresses.
+    pub fn is_everything(self) -> bool {
+        self.0.prefix_len() == 0
+    }
+}
+
+impl FromStr for IpRange {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let single = text.parse::<IpAddr>().map(IpNet::from);
+        let parsed = single.or_else(|_| text.parse::<IpNet>());
+
+        match parsed {
+            Ok(net) if net == net.trunc() => Ok(Self(net)),
+            _ => Err(ParseError::Network {
+                text: text.to_owned(),
+                min: 0,
+                max: if text.contains(':') { 128 } else { 32 },
+            }),
+        }
+    }
+}
+
+impl fmt::Display for IpRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl TryFrom<String> for IpRange {
+    type Error = ParseError;
+
+    fn try_from(text: String) -> Result<Self, ParseError> {
+        text.parse()
+    }
+}
+
+impl From<IpRange> for String {
+    fn from(range: IpRange) -> String {
+        range.to_string()
     }
 }

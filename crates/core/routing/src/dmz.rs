@@ -11,12 +11,13 @@ const HOLD_ALLOWANCE_S: u32 = 45;
 
 impl CompiledTable {
     /// Derives the routing table of a DMZ gateway. The table has the hostnames and routes of the applications in the
-    /// DMZ, and the hostnames of the APIs that are published to the DMZ. The table has no address, unit, caller or API
-    /// key.
+    /// DMZ, and the hostnames of the APIs that are published to the DMZ. The table has no unit, caller or API key, and
+    /// no address besides the addresses of the load balancers.
     pub fn dmz_table(&self) -> RoutingTable {
         let mut table = RoutingTable {
             version: self.version,
             restarting: self.restarting.clone(),
+            proxies: self.proxies().clone(),
             ..RoutingTable::default()
         };
 

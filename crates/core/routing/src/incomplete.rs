@@ -32,5 +32,6 @@ impl RoutingTable {
         self.data_centers.extend(next.data_centers);
         self.revoked = next.revoked;
         self.restarting = next.restarting;
+        self.drained = next.drained;
     }
 }

@@ -12,6 +12,7 @@ pub mod discovery;
 mod dmz;
 mod incomplete;
 pub mod key;
+mod load_balancer;
 pub mod policy;
 pub mod table;
 

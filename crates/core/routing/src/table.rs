@@ -9,6 +9,7 @@ use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::member_set::{MemberRoutes, PublishedPort};
 use dujiang_api::platform::RouteRule;
+use dujiang_api::proxies::TrustedProxies;
 use dujiang_api::traffic_policy::TrafficPolicySpec;
 use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,12 @@ pub struct RoutingTable {
     /// The host whose gateways an upgrade is about to restart. They end each client's connection with its next response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarting: Option<HostId>,
+    /// The hosts whose gateways tell load balancers that they want no new clients.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<HostId>,
+    /// The load balancers that are trusted to name a client's address.
+    #[serde(default, skip_serializing_if = "TrustedProxies::is_empty")]
+    pub proxies: TrustedProxies,
 }
 
 /// The routing table's entry for one unit: its slots, the host of its primary, and whether its requests are forwarded,
@@ -223,6 +230,8 @@ impl RoutingTable {
             dns,
             is_incomplete,
             restarting,
+            drained,
+            proxies,
         } = next;
 
         let has_same_shape = (
@@ -235,6 +244,8 @@ impl RoutingTable {
             dns,
             is_incomplete,
             restarting,
+            drained,
+            proxies,
         ) == (
             self.units.len(),
             &self.mesh,
@@ -245,6 +256,8 @@ impl RoutingTable {
             &self.dns,
             &self.is_incomplete,
             &self.restarting,
+            &self.drained,
+            &self.proxies,
         );
 
         let changed = units

@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use dujiang_pki::Role;
+use dujiang_service::proxy_protocol;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -16,8 +17,47 @@ use crate::limits::{HEAD_BYTES_MAX, TICK};
 use crate::worker::{ConnectionGuard, Worker, WorkerConfig};
 use crate::{http2, proxy};
 
-async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState>, is_mesh: bool) {
+/// The sockets on which one worker thread accepts connections.
+pub(crate) struct Listeners {
+    /// One listener for clients on each of the host's addresses.
+    pub(crate) clients: Vec<std::net::TcpListener>,
+    /// The listener for other gateways and local applications; `None` in a DMZ gateway.
+    pub(crate) mesh: Option<std::net::TcpListener>,
+}
+
+/// If the connection comes from a load balancer that uses the PROXY protocol, reads the header and takes the client's
+/// address from it. The header timeout covers the wait.
+async fn read_proxy_header(
+    worker: &Worker,
+    stream: &mut TcpStream,
+    client: &ClientState,
+) -> io::Result<()> {
+    let peer = client.peer.get().ip();
+    let is_load_balancer = worker
+        .view()
+        .is_some_and(|view| view.compiled.proxies().sends_proxy_header(peer));
+
+    if is_load_balancer && let Some(address) = proxy_protocol::read_header(stream).await? {
+        client.peer.set(address);
+    }
+    Ok(())
+}
+
+async fn serve(
+    guard: ConnectionGuard,
+    mut stream: TcpStream,
+    client: Rc<ClientState>,
+    is_mesh: bool,
+) {
     let worker = guard.worker.clone();
+    if !is_mesh && let Err(error) = read_proxy_header(&worker, &mut stream, &client).await {
+        tracing::debug!(peer = %client.peer.get(), %error, "cannot read the PROXY protocol header");
+        if error.kind() == io::ErrorKind::InvalidData {
+            worker.counts.proxy_headers_invalid.add(1);
+        }
+        return;
+    }
+
     let stream = if is_mesh {
         // The header timeout also covers the handshake.
         match worker.tls.mesh.accept(stream).await {
@@ -42,7 +82,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                 Either::Right(Box::new(stream))
             }
             Err(error) => {
-                tracing::debug!(peer = %client.peer, %error, "mesh handshake failed");
+                tracing::debug!(peer = %client.peer.get(), %error, "mesh handshake failed");
                 return;
             }
         }
@@ -50,7 +90,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
         match accept_tls(acceptor, stream, &client).await {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::debug!(peer = %client.peer, %error, "TLS handshake failed");
+                tracing::debug!(peer = %client.peer.get(), %error, "TLS handshake failed");
                 worker.counts.handshakes_failed.add(1);
                 return;
             }
@@ -73,7 +113,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
         stream => serve_http1(&worker, &client, stream).await,
     };
     if let Err(error) = result {
-        tracing::debug!(peer = %client.peer, %error, "client connection failed");
+        tracing::debug!(peer = %client.peer.get(), %error, "client connection failed");
     }
     if client.was_malformed() {
         worker.counts.malformed.add(1);
@@ -140,7 +180,7 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
 /// flight.
 pub(crate) async fn run(
     config: WorkerConfig,
-    (clients, mesh): (std::net::TcpListener, Option<std::net::TcpListener>),
+    Listeners { clients, mesh }: Listeners,
 ) -> std::io::Result<()> {
     let mut table = config.table.clone();
     let mut stop = config.stop.clone();
@@ -150,7 +190,10 @@ pub(crate) async fn run(
             .map(|listener| tokio::task::spawn_local(accept(worker.clone(), listener, is_mesh)))
     };
 
-    let mut listeners = vec![spawn(clients, false)?];
+    let mut listeners = Vec::new();
+    for listener in clients {
+        listeners.push(spawn(listener, false)?);
+    }
     if let Some(mesh) = mesh {
         listeners.push(spawn(mesh, true)?);
     }

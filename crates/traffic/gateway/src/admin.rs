@@ -17,16 +17,22 @@ use crate::certificates::ApplicationCertificates;
 use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX, TICK};
 use crate::metrics::{self, Metrics};
 use crate::problem;
+use crate::readiness::{self, Readiness};
 
 /// Serves the admin endpoints, such as `/readyz`, `/metrics` and `/v1/units`, until cancelled.
 pub(crate) async fn serve(
     listener: TlsListener,
     metrics: Arc<Metrics>,
+    readiness: Arc<Readiness>,
     certificates: Arc<ApplicationCertificates>,
 ) {
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route(
+            readiness::ADMIN_PATH,
+            get(wants_clients).layer(Extension(readiness)),
+        )
         .route("/metrics", get(scrape))
         .route("/v1/units", get(assignments))
         .route("/v1/dmz", get(dmz_table))
@@ -59,6 +65,14 @@ async fn ready(State(metrics): State<Arc<Metrics>>) -> Response {
         tokio::time::sleep(TICK).await;
     }
     "ok\n".into_response()
+}
+
+/// Gives a DMZ gateway the answer that this gateway gives to load balancers.
+async fn wants_clients(Extension(readiness): Extension<Arc<Readiness>>) -> Response {
+    match readiness.check().await {
+        Ok(()) => "ok\n".into_response(),
+        Err(reason) => problem_response(&problem::unavailable(&reason.to_string())),
+    }
 }
 
 #[derive(serde::Deserialize)]

@@ -58,7 +58,8 @@ enum Phase {
 /// The state of one client connection or HTTP/2 stream, such as the peer's identity and the current timeout. It is
 /// shared by the IO adapter, the request handler and the periodic sweep that closes connections that have timed out.
 pub(crate) struct ClientState {
-    pub(crate) peer: SocketAddr,
+    /// The address of the connection's other end. After a PROXY protocol header, the address that the header names.
+    pub(crate) peer: Cell<SocketAddr>,
     is_on_client_port: bool,
     /// The host named in the peer's certificate. Set after the mutual TLS handshake on the mesh port, and never for an
     /// external client.
@@ -95,7 +96,7 @@ pub(crate) struct ClientState {
 impl ClientState {
     pub(crate) fn new(peer: SocketAddr, is_on_client_port: bool, clock: &Rc<Clock>) -> Self {
         Self {
-            peer,
+            peer: Cell::new(peer),
             is_on_client_port,
             host: OnceCell::new(),
             application: OnceCell::new(),
@@ -135,6 +136,11 @@ impl ClientState {
 
     pub(crate) fn is_dmz_gateway(&self) -> bool {
         self.dmz_gateway.get()
+    }
+
+    /// Whether the connection has arrived on the port for clients, and not on the mesh port.
+    pub(crate) fn is_on_client_port(&self) -> bool {
+        self.is_on_client_port
     }
 
     /// Whether the connection's requests come from external clients, which have no platform identity.

@@ -12,6 +12,7 @@ use dujiang_service::files;
 use dujiang_types::Revision;
 use tokio::sync::watch;
 
+use crate::accept::Listeners;
 use crate::access_log::{self, AccessLogQueue};
 use crate::calls::Edges;
 use crate::canary::CanaryCounts;
@@ -25,6 +26,7 @@ use crate::metrics::Metrics;
 use crate::options::{AccessLog, Options};
 use crate::policies::Policies;
 use crate::published::{PublishedCounts, PublishedPorts};
+use crate::readiness::Readiness;
 use crate::response_journal::{self, JournalQueue};
 use crate::stats::Counts;
 use crate::threads::{self, Event};
@@ -52,11 +54,9 @@ pub struct Addresses {
     pub admin: SocketAddr,
 }
 
-/// The bound listeners of a starting gateway: a client and a mesh listener for each worker thread, and one admin
-/// listener. A DMZ gateway has no mesh listeners.
+/// The bound listeners of a starting gateway: the listeners of each worker thread, and one admin listener.
 struct Sockets {
-    clients: Vec<TcpListener>,
-    mesh: Vec<TcpListener>,
+    workers: Vec<Listeners>,
     admin: TcpListener,
     addresses: Addresses,
 }
@@ -75,12 +75,34 @@ impl Sockets {
             admin: admin_address,
         };
 
+        let mut ipv6 = listen_on_ipv6(options, clients_address.port(), threads).into_iter();
+        let mut mesh = mesh.into_iter();
+        let workers = clients.into_iter().map(|first| Listeners {
+            clients: std::iter::once(first).chain(ipv6.next()).collect(),
+            mesh: mesh.next(),
+        });
+
         Ok(Self {
-            clients,
-            mesh,
+            workers: workers.collect(),
             admin,
             addresses,
         })
+    }
+}
+
+/// Binds one listener per thread on the host's IPv6 address, if it has one. A failure is only logged, so that a host
+/// whose kernel has IPv6 turned off keeps serving its IPv4 clients. `dujiang doctor` reports such a host.
+fn listen_on_ipv6(options: &Options, port: u16, threads: usize) -> Vec<TcpListener> {
+    let Some(address) = options.listen_ipv6 else {
+        return Vec::new();
+    };
+
+    match listen::shared(SocketAddr::from((address, port)), threads) {
+        Ok((listeners, _)) => listeners,
+        Err(error) => {
+            tracing::error!(?error, "cannot listen on the host's IPv6 address");
+            Vec::new()
+        }
     }
 }
 
@@ -139,6 +161,7 @@ impl Gateway {
             gateways: gateways.clone(),
         });
 
+        let readiness = Arc::new(Readiness::new(table_rx.clone()));
         let metrics = Arc::new(Metrics {
             counts: gateway.counts.clone(),
             policies: policies.clone(),
@@ -160,7 +183,7 @@ impl Gateway {
         let background = threads::background(
             link,
             (sockets.admin, admin),
-            metrics,
+            (metrics, readiness.clone()),
             certificates,
             stopped.clone(),
             &gateway.event_tx,
@@ -168,8 +191,7 @@ impl Gateway {
         gateway.threads.push(background);
 
         let cores = affinity::assign_cores(threads);
-        let mut mesh = sockets.mesh.into_iter();
-        for (number, clients) in sockets.clients.into_iter().enumerate() {
+        for (number, listeners) in sockets.workers.into_iter().enumerate() {
             let config = worker::WorkerConfig {
                 number,
                 threads,
@@ -184,15 +206,13 @@ impl Gateway {
                 edges: edges.clone(),
                 canaries: canaries.clone(),
                 health: health.clone(),
+                readiness: readiness.clone(),
                 policies: policies.clone(),
                 log: log.clone(),
                 journal: journal.clone(),
             };
-            gateway.threads.push(threads::worker(
-                config,
-                (clients, mesh.next()),
-                &gateway.event_tx,
-            )?);
+            let worker = threads::worker(config, listeners, &gateway.event_tx)?;
+            gateway.threads.push(worker);
         }
 
         tracing::info!(addresses = ?gateway.addresses, threads, "gateway listening");

@@ -33,7 +33,7 @@ pub(crate) async fn serve(
 ) -> hyper::Result<()> {
     let open_streams = Rc::new(Cell::new(0));
     let service = service_fn(|request| {
-        let (state, guard) = worker.register(client.peer, !client.is_external());
+        let (state, guard) = worker.register(client.peer.get(), !client.is_external());
         state.share_identity(client);
         state.share_task(client);
         client.on_request();

@@ -50,6 +50,7 @@ mod policies;
 mod problem;
 mod proxy;
 mod published;
+mod readiness;
 mod response_body;
 mod response_head;
 mod response_journal;

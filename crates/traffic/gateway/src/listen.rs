@@ -51,6 +51,11 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
     // Allows binding while connections of a previous process are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
+    if address.is_ipv6() {
+        // After a boot, an IPv6 address is unusable until duplicate address detection has finished.
+        socket.set_freebind_v6(true)?;
+    }
+
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     Ok(socket)

@@ -289,6 +289,11 @@ impl Metrics {
                 |totals| &totals.handshakes_failed,
             ),
             (
+                "client_proxy_headers_invalid",
+                "Connections of load balancers without a valid PROXY protocol header.",
+                |totals| &totals.proxy_headers_invalid,
+            ),
+            (
                 "upstream_connections_opened",
                 "Connections to instances and gateways.",
                 |totals| &totals.upstream_opened,

@@ -1,6 +1,6 @@
 //! Startup options and configurable limits of the gateway.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ pub struct Options {
     pub host_gateway: Option<HostGateway>,
     /// The address on which the gateway accepts clients' connections. Port 0 selects a free port.
     pub listen: SocketAddr,
+    /// An IPv6 address on which the gateway also accepts clients, at the port of `listen`.
+    pub listen_ipv6: Option<Ipv6Addr>,
     /// PEM files with certificate, chain and key for clients, selected by SNI; the last is the default. If the list is empty,
     /// clients are served without TLS.
     pub certificates: Vec<PathBuf>,
@@ -141,6 +143,7 @@ impl Options {
             host_dir: None,
             host_gateway: None,
             listen: any,
+            listen_ipv6: None,
             certificates: Vec::new(),
             mesh: any,
             admin: any,

@@ -37,7 +37,7 @@ use crate::revocation::revoked;
 use crate::sanitize::{FORWARDED_FOR, FORWARDED_PROTO, Origin, Scheme, ValidRequest, line};
 use crate::trace::{self, TraceContext};
 use crate::worker::Worker;
-use crate::{cutover, grpc, problem};
+use crate::{cutover, grpc, problem, readiness};
 
 /// The number of bytes that the gateway allocates at first for the request line and headers that it sends to an
 /// upstream.
@@ -53,6 +53,12 @@ pub(crate) async fn serve(
     client.on_request();
     let started = Instant::now();
     let (parts, body) = request.into_parts();
+    if client.is_on_client_port() && is_health_check(&parts) {
+        let response = Box::pin(answer_health_check(&worker)).await;
+        client.on_response();
+        return Ok(response);
+    }
+
     let trace = TraceContext::from_header(
         trace::traceparent(&parts.headers),
         || worker.random(),
@@ -61,7 +67,7 @@ pub(crate) async fn serve(
     let mut context = RequestContext {
         worker: &worker,
         client: &client,
-        address: forwarded_address(&client, &parts).unwrap_or(client.peer),
+        address: client_address(&worker, &client, &parts),
         started,
         trace,
         route: None,
@@ -127,15 +133,45 @@ pub(crate) fn mark_unknown_outcome(
     }
 }
 
-/// The original client's address, with port 0, from the `X-Forwarded-For` header of a request that a DMZ gateway has
-/// forwarded. Returns `None` for any other peer, or if the header is missing or invalid.
-fn forwarded_address(client: &ClientState, request: &request::Parts) -> Option<SocketAddr> {
-    if !client.is_dmz_gateway() {
-        return None;
-    }
+/// The address of a request's original client. The address comes from the header `X-Forwarded-For`, and has port 0, if
+/// the peer is a DMZ gateway or a trusted proxy.
+fn client_address(worker: &Worker, client: &ClientState, request: &request::Parts) -> SocketAddr {
+    let peer = client.peer.get();
+    let Some(first) = request.headers.get(FORWARDED_FOR) else {
+        return peer;
+    };
 
-    let address = request.headers.get(FORWARDED_FOR)?.to_str().ok()?;
-    Some(SocketAddr::new(address.parse().ok()?, 0))
+    let forwarded = if client.is_dmz_gateway() {
+        first.to_str().ok().and_then(|text| text.parse().ok())
+    } else if client.is_on_client_port() {
+        let headers = request.headers.get_all(FORWARDED_FOR);
+        let values = headers.iter().map(HeaderValue::as_bytes);
+        let view = worker.view();
+        view.map(|view| view.compiled.proxies().client_address(peer.ip(), values))
+    } else {
+        None
+    };
+
+    match forwarded {
+        Some(address) if address != peer.ip() => SocketAddr::new(address, 0),
+        _ => peer,
+    }
+}
+
+fn is_health_check(request: &request::Parts) -> bool {
+    let header = request.headers.get(header::HOST);
+    let header = header.map(|host| host.to_str().unwrap_or("invalid"));
+
+    request.method.is_safe()
+        && readiness::is_health_check(request.uri.path(), request.uri.host().or(header))
+}
+
+/// Answers a load balancer. The request is not counted, because the 503 of a drained gateway is not a failure.
+async fn answer_health_check(worker: &Worker) -> Response<ResponseBody> {
+    match worker.readiness.check().await {
+        Ok(()) => Response::new(ResponseBody::buffered("ok\n".into())),
+        Err(reason) => problem_response(&problem::unavailable(&reason.to_string())),
+    }
 }
 
 /// Whether `path` is reserved for the platform and the application itself, such as the path of messages between units.

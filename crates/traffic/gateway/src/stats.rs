@@ -172,6 +172,8 @@ pub(crate) struct ThreadCounts {
     pub(crate) malformed: Counter,
     /// Connections to the client port that did not complete the TLS handshake.
     pub(crate) handshakes_failed: Counter,
+    /// The connections from a load balancer that did not begin with a valid PROXY protocol header.
+    pub(crate) proxy_headers_invalid: Counter,
     /// The number of client connections that this thread has closed because of a timeout.
     pub(crate) expired: Counter,
     pub(crate) pool_idle: Counter,

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::control_link::ControlLink;
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::readiness::Readiness;
 use crate::{accept, admin, affinity, worker};
 
 /// A reason for the gateway to shut down: a termination signal, or the exit of one of its threads.
@@ -66,7 +67,7 @@ pub(crate) fn spawn(
 /// the thread to a CPU core if `config` names one.
 pub(crate) fn worker(
     config: worker::WorkerConfig,
-    listeners: (TcpListener, Option<TcpListener>),
+    listeners: accept::Listeners,
     events: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
     let name = format!("gateway-{}", config.number);
@@ -92,7 +93,7 @@ pub(crate) fn worker(
 pub(crate) fn background(
     link: Arc<ControlLink>,
     (admin, acceptor): (TcpListener, Acceptor),
-    metrics: Arc<Metrics>,
+    (metrics, readiness): (Arc<Metrics>, Arc<Readiness>),
     certificates: CertificateReloader,
     mut stopped: watch::Receiver<bool>,
     events: &Sender<Event>,
@@ -117,10 +118,12 @@ pub(crate) fn background(
             tokio::spawn(link.clone().watch());
             tokio::spawn(link.clone().report_to_all());
             tokio::spawn(link.clone().follow_certificates());
+            tokio::spawn(readiness.clone().run(link.clone()));
             tokio::spawn(certificates.run());
             tokio::spawn(admin::serve(
                 TlsListener::mutual(admin, acceptor),
                 metrics,
+                readiness,
                 link.certificates.clone(),
             ));
 

@@ -33,6 +33,7 @@ use crate::limits::{
 use crate::options::Limits;
 use crate::payload::BufferBudget;
 use crate::policies::{ApplicationPolicies, Policies};
+use crate::readiness::Readiness;
 use crate::response_journal::JournalQueue;
 use crate::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
 use crate::upstream::Upstream;
@@ -53,6 +54,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) canaries: Arc<CanaryCounts>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) health: Arc<HealthRegistry>,
+    pub(crate) readiness: Arc<Readiness>,
     pub(crate) log: Option<AccessLogQueue>,
     pub(crate) journal: Option<JournalQueue>,
 }
@@ -97,6 +99,7 @@ pub(crate) struct Worker {
     /// Access log entries suppressed since the last one was written.
     pub(crate) suppressed: Cell<u64>,
     pub(crate) journal: Option<JournalQueue>,
+    pub(crate) readiness: Arc<Readiness>,
     /// Wakes held requests when the routing table changes.
     pub(crate) changed: Notify,
     view: RefCell<Option<Rc<View>>>,
@@ -226,6 +229,7 @@ impl Worker {
             started: now,
             suppressed: Cell::default(),
             journal: config.journal,
+            readiness: config.readiness,
             changed: Notify::new(),
             view: RefCell::default(),
             number: config.number,

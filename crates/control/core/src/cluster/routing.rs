@@ -7,6 +7,7 @@ use dujiang_api::Kind as _;
 use dujiang_api::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::bindings::{DatabaseRoute, StandbyRoute};
 use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DEV_TEST, DataCenterSpec};
@@ -33,6 +34,7 @@ const ROUTED_KINDS: &[&str] = &[
     "environments",
     EXTERNAL_SYSTEMS,
     HostSpec::PLURAL,
+    SettingsSpec::PLURAL,
     SubscriptionSpec::PLURAL,
     TrafficPolicySpec::PLURAL,
     UnitSpec::PLURAL,
@@ -69,8 +71,25 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
         backends: cache.backends.values().cloned().collect(),
         dns: dns_table(cache),
         restarting: cache.restarting_host(),
+        drained: drained_hosts(cache),
+        proxies: cache.settings().proxies.clone(),
         is_incomplete: cache.unreadable_of(ROUTED_KINDS).next().is_some(),
     }
+}
+
+/// The hosts whose gateways should get no new clients: because the host or its data center is drained, or because an
+/// upgrade is about to restart the gateways.
+fn drained_hosts(cache: &ResourceCache) -> BTreeSet<HostId> {
+    let mut drained: BTreeSet<HostId> = cache.restarting_host().into_iter().collect();
+    for (name, host) in &cache.hosts {
+        let dc = cache.datacenters.get(&host.spec.dc);
+        if !host.status.phase.accepts_clients() || dc.is_some_and(|dc| dc.status.drained.is_some())
+        {
+            drained.insert(name.clone());
+        }
+    }
+
+    drained
 }
 
 /// Builds a unit's entry in the routing table. Returns `None` if the unit does not exist or has no slots.
@@ -343,17 +362,16 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
         .values()
         .find(|application| application.spec.dns.is_some())?;
     let spec = application.spec.dns.clone()?;
-    let restarting = cache.restarting_host();
+    let drained = drained_hosts(cache);
     let endpoint = |(name, host): (&HostId, &Host)| {
         let dc = cache.datacenters.get(&host.spec.dc)?;
         let endpoint = DnsEndpoint {
             dc: host.spec.dc.clone(),
             region: dc.spec.region.clone(),
             address: host.spec.address,
+            ipv6_address: host.spec.ipv6_address,
             health: host.spec.gateway_admin_address(),
-            drained: dc.status.drained.is_some()
-                || !host.status.phase.accepts_clients()
-                || restarting.as_ref() == Some(name),
+            drained: drained.contains(name),
         };
 
         Some((name.clone(), endpoint))
@@ -384,6 +402,7 @@ impl Outdated {
             && new.subscriptions.is_same(&old.subscriptions)
             && new.backends.is_same(&old.backends)
             && new.revoked_hosts == old.revoked_hosts
+            && new.settings().proxies == old.settings().proxies
             && new.unreadable == old.unreadable
             && new.restarting_host() == old.restarting_host();
         if !keeps_shared_inputs {

@@ -1,5 +1,7 @@
 //! The `Host` kind: validation of its address and role, and the conditions for its removal.
 
+use std::net::Ipv6Addr;
+
 use dujiang_types::FieldErrors;
 use dujiang_types::error::{Code, Problem};
 use dujiang_types::ids::check_name;
@@ -41,6 +43,7 @@ impl Kind for HostSpec {
         let Self {
             dc,
             address,
+            ipv6_address,
             control,
             witness,
             capacity,
@@ -81,8 +84,23 @@ impl Kind for HostSpec {
             "a witness cannot be a control host",
         );
 
+        let is_unicast = |address: Ipv6Addr| {
+            !(address.is_unspecified() || address.is_multicast() || address.is_unicast_link_local())
+                && address.to_ipv4_mapped().is_none()
+        };
+        errors.require(
+            ipv6_address.is_none_or(is_unicast),
+            "spec.ipv6_address",
+            "must be an IPv6 address that clients can connect to",
+        );
+
         for other in others.list::<Self>() {
             let name = other.name();
+            errors.require(
+                ipv6_address.is_none() || other.spec.ipv6_address != *ipv6_address,
+                "spec.ipv6_address",
+                format!("is used by {name}"),
+            );
             errors.require(
                 other.spec.address != *address,
                 "spec.address",

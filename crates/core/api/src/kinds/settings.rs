@@ -52,6 +52,7 @@ impl Kind for SettingsSpec {
         "import_sources",
         "outbound_networks",
         "oidc",
+        "proxies",
         "console",
         "certificates",
     ];
@@ -93,6 +94,7 @@ impl Kind for SettingsSpec {
         );
         validate_time_zone(spec.time_zone.as_deref(), errors);
         validate_listeners(spec, errors);
+        spec.proxies.validate(errors);
         if let Some(oidc) = &spec.oidc {
             validate_oidc(oidc, errors);
         }

@@ -40,6 +40,9 @@ pub(crate) fn dmz_gateway(view: &HostView<'_>) -> Option<DesiredProcess> {
     if gateway.plain_http {
         args.push("--plain-http".to_owned());
     }
+    if let Some(address) = view.host.ipv6_address {
+        args.push(format!("--listen-ipv6={address}"));
+    }
 
     let identity = options.role_identity_file(Role::DmzGateway);
     let can_start = identity.exists();

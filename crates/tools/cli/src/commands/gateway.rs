@@ -1,7 +1,7 @@
 //! `dujiang gateway`: entry point of the gateway.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -28,6 +28,9 @@ pub struct Args {
     /// Listen address for clients
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
+    /// Also listen for clients on this IPv6 address, at the same port
+    #[arg(long, value_name = "IP")]
+    listen_ipv6: Option<Ipv6Addr>,
     /// PEM file with certificate, chain and key, selected by SNI; can be repeated. Other clients get the --identity certificate
     #[arg(long = "certificate", value_name = "FILE")]
     certificates: Vec<PathBuf>,
@@ -97,6 +100,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             admin,
         }),
         listen: args.listen,
+        listen_ipv6: args.listen_ipv6,
         mesh: args.mesh,
         admin: args.admin,
         threads: usize::from(args.threads),

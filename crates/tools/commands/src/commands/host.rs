@@ -1,6 +1,6 @@
 //! `dujiang host`: adds, cordons, drains and removes hosts.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use dujiang_api::Kind as _;
 use dujiang_api::host::{HostCapacity, HostRole, HostSpec};
@@ -69,6 +69,9 @@ struct Add {
     /// The host's IP address, within the data center's network
     #[arg(long, value_name = "IP")]
     address: IpAddr,
+    /// An IPv6 address on which the host's gateways also accept clients
+    #[arg(long, value_name = "IP")]
+    ipv6_address: Option<Ipv6Addr>,
     /// Make it the data center's control host, in place of a removed one
     #[arg(long)]
     control_host: bool,
@@ -151,6 +154,7 @@ fn add(args: &Add, context: &Context) -> Result<(), Failure> {
     let spec = HostSpec {
         dc: args.dc.clone(),
         address: args.address,
+        ipv6_address: args.ipv6_address,
         control: args.control_host,
         witness: args.witness,
         roles: args.role.iter().copied().collect(),

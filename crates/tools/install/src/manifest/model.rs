@@ -67,6 +67,7 @@ pub enum ControlPlane {
 fn simulated_host(dc: &DcId, network: Network, control: bool) -> HostSpec {
     HostSpec {
         dc: dc.clone(),
+        ipv6_address: None,
         address: network.host(1),
         control,
         witness: false,

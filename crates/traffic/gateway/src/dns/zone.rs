@@ -8,7 +8,7 @@ use dujiang_api::dns::DnsTable;
 use dujiang_types::HostId;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption, NSIDPayload};
-use hickory_proto::rr::rdata::{A, NS, SOA};
+use hickory_proto::rr::rdata::{A, AAAA, NS, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 const HEADER_BYTES: usize = 12;
@@ -158,17 +158,25 @@ fn fill(
     };
 
     let is_service = matches!(node, Node::Service | Node::Apex { is_service: true });
-    if is_service && wants(RecordType::A) {
-        let region = context
-            .dns_table
-            .region_of(subnet.unwrap_or(context.client_ip));
-        if let Some((_, gateway)) =
+    let region = context
+        .dns_table
+        .region_of(subnet.unwrap_or(context.client_ip));
+    if is_service
+        && let Some((_, gateway)) =
             context
                 .dns_table
                 .pick(region, context.unreachable, context.random)
+    {
+        if wants(RecordType::A)
             && let IpAddr::V4(address) = gateway.address
         {
             add(RData::A(A(address)));
+        }
+
+        if wants(RecordType::AAAA)
+            && let Some(address) = gateway.ipv6_address
+        {
+            add(RData::AAAA(AAAA(address)));
         }
     }
 

@@ -9,6 +9,7 @@ mod dmz;
 mod hold;
 mod hostile_clients;
 mod http;
+mod load_balancer;
 mod mtls;
 mod nginx;
 mod overload;

@@ -38,6 +38,7 @@ fn dns_table(port: u16, health: SocketAddr) -> DnsTable {
         (
             host(name),
             DnsEndpoint {
+                ipv6_address: None,
                 dc: dc(name),
                 region: RegionId::new("r").unwrap(),
                 address,

@@ -24,6 +24,7 @@ fn dns_table() -> DnsTable {
         (
             host(name),
             DnsEndpoint {
+                ipv6_address: None,
                 dc: dc(name),
                 region,
                 address,

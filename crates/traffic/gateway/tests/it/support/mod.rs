@@ -335,11 +335,15 @@ pub(crate) struct RawClient {
 }
 
 impl RawClient {
-    pub(crate) async fn connect(address: SocketAddr) -> Self {
+    pub(crate) fn new(stream: TcpStream) -> Self {
         Self {
-            stream: Box::new(TcpStream::connect(address).await.unwrap()),
+            stream: Box::new(stream),
             rest: Vec::new(),
         }
+    }
+
+    pub(crate) async fn connect(address: SocketAddr) -> Self {
+        Self::new(TcpStream::connect(address).await.unwrap())
     }
 
     /// Connects as the gateway of data center `b`.
