@@ -22,6 +22,7 @@ pub mod proxy_protocol;
 pub mod s3;
 pub mod sandbox;
 pub mod shares;
+pub mod sm_tls;
 mod sync;
 pub mod trash;
 pub mod turn_file;

@@ -11,6 +11,7 @@ use axum::middleware::map_request_with_state;
 use dujiang_pki::{CertificateReloader, PublicAcceptor};
 use dujiang_service::http::{self, Client, ClientAddr, Connection, Handshake, Limits, Listener};
 use dujiang_service::proxy_protocol;
+use dujiang_service::sm_tls::{self, Terminator};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 
@@ -22,6 +23,7 @@ struct ConsoleListener {
     tcp: TcpListener,
     /// `None` if the console is served without TLS.
     tls: Option<PublicAcceptor>,
+    sm_tls: Option<Terminator>,
     app: App,
 }
 
@@ -31,6 +33,7 @@ impl Listener for ConsoleListener {
         let cache = self.app.unguarded_snapshot();
         let has_proxy_header = cache.settings().proxies.sends_proxy_header(peer.ip());
         let tls = self.tls.clone();
+        let terminator = self.sm_tls.clone();
 
         Ok(Box::pin(async move {
             stream.set_nodelay(true)?;
@@ -40,9 +43,12 @@ impl Listener for ConsoleListener {
                     .unwrap_or(peer);
             }
 
-            let mut connection = match tls {
-                Some(acceptor) => Connection::new(acceptor.accept(stream).await?),
-                None => Connection::new(stream),
+            let mut connection = match (tls, terminator) {
+                (_, Some(terminator)) if sm_tls::is_requested(&stream).await? => {
+                    Connection::new(terminator.accept(stream).await?)
+                }
+                (Some(acceptor), _) => Connection::new(acceptor.accept(stream).await?),
+                (None, _) => Connection::new(stream),
             };
             let address = peer.ip().to_canonical();
             connection.client = Client::Address(address);
@@ -68,12 +74,13 @@ async fn resolve_client_address(State(app): State<App>, mut request: Request) ->
 
 /// Opens the web console's listener on `address`, with TLS if a `certificate` file is given. Returns the bound address,
 /// and the future that serves the console and `api` there until the server shuts down. Without TLS, any address but
-/// loopback is an error.
+/// loopback is an error. `sm_tls` serves the clients that ask for the national algorithms.
 pub(crate) async fn open(
     app: &App,
     api: Router,
     address: SocketAddr,
     certificate: Option<PathBuf>,
+    sm_tls: Option<Terminator>,
 ) -> Result<(SocketAddr, BoxFuture<'static, ()>), Error> {
     if certificate.is_none() && !address.ip().is_loopback() {
         return Err(Error::ConsoleExposed(address));
@@ -85,6 +92,7 @@ pub(crate) async fn open(
     let mut listener = ConsoleListener {
         tcp,
         tls: None,
+        sm_tls,
         app: app.clone(),
     };
 

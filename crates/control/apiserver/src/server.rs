@@ -218,7 +218,8 @@ impl Server {
         certificate: Option<PathBuf>,
     ) -> Result<SocketAddr, Error> {
         let (address, serving) =
-            console_listener::open(&self.app, self.router.clone(), listen, certificate).await?;
+            console_listener::open(&self.app, self.router.clone(), listen, certificate, None)
+                .await?;
         self.listeners.spawn(serving);
         Ok(address)
     }

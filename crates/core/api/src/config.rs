@@ -107,6 +107,11 @@ pub struct ConsoleSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub tls: Option<PathBuf>,
+    /// PEM file, on every control host, with SM2 certificates and keys. With this file, the console also accepts RFC 8998
+    /// and TLCP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub sm_certificate: Option<PathBuf>,
 }
 
 impl ConsoleSettings {

@@ -124,6 +124,9 @@ pub struct GatewaySpec {
     /// certificate from the platform's CA.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
+    /// A PEM file on the host with SM2 certificates and keys. With this file, the port also accepts RFC 8998 and TLCP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sm_certificate: Option<String>,
     /// Runs a DMZ gateway on each host that accepts the zone `dmz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dmz: Option<DmzGatewaySpec>,
@@ -151,6 +154,9 @@ pub struct DmzGatewaySpec {
     /// PEM files on its host, each with a certificate, its chain and its key, selected by SNI.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
+    /// A PEM file on the host with SM2 certificates and keys. With this file, the port also accepts RFC 8998 and TLCP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sm_certificate: Option<String>,
 }
 
 /// The entry of `hostnames` that stands for all hostnames without an owner.

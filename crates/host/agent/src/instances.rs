@@ -324,6 +324,9 @@ impl Instances {
         if dc.gateway.plain_http {
             args.push("--plain-http".to_owned());
         }
+        if let Some(file) = &dc.gateway.sm_certificate {
+            args.push(format!("--sm-certificate={file}"));
+        }
         if let Some(address) = host.ipv6_address {
             args.push(format!("--listen-ipv6={address}"));
         }

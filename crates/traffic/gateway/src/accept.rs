@@ -12,7 +12,7 @@ use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 
-use crate::downstream::{ClientIo, ClientState, ClientStream, accept_tls};
+use crate::downstream::{ClientIo, ClientState, ClientStream, accept_tls, without_tls};
 use crate::limits::{HEAD_BYTES_MAX, TICK};
 use crate::worker::{ConnectionGuard, Worker, WorkerConfig};
 use crate::{http2, proxy};
@@ -87,7 +87,7 @@ async fn serve(
             }
         }
     } else if let Some(acceptor) = &worker.tls.clients {
-        match accept_tls(acceptor, stream, &client).await {
+        match accept_tls(acceptor, worker.tls.sm_tls.as_ref(), stream, &client).await {
             Ok(stream) => stream,
             Err(error) => {
                 tracing::debug!(peer = %client.peer.get(), %error, "TLS handshake failed");
@@ -96,7 +96,7 @@ async fn serve(
             }
         }
     } else {
-        Either::Left(stream)
+        without_tls(stream)
     };
 
     let result = match stream {

@@ -12,9 +12,10 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use dujiang_pki::PublicAcceptor;
+use dujiang_service::sm_tls::{self, Terminator};
 use dujiang_types::{Code, HostId, Problem};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::task::AbortHandle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -303,12 +304,19 @@ impl ClientState {
     }
 }
 
-/// A client's connection, without or with TLS.
-pub(crate) type ClientStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+/// A client's connection: plaintext, or with TLS.
+pub(crate) type ClientStream = Either<Plaintext, Box<TlsStream<TcpStream>>>;
+/// A client's connection without TLS, or the stream on which `dujiang-sm-tls` relays a connection that it terminates.
+type Plaintext = Either<TcpStream, UnixStream>;
+
+pub(crate) fn without_tls(stream: TcpStream) -> ClientStream {
+    Either::Left(Either::Left(stream))
+}
 
 /// Performs the TLS handshake on the client port. A client that sends plain HTTP gets an error response that says so.
 pub(crate) async fn accept_tls(
     acceptor: &PublicAcceptor,
+    terminator: Option<&Terminator>,
     mut stream: TcpStream,
     state: &Rc<ClientState>,
 ) -> io::Result<ClientStream> {
@@ -323,17 +331,26 @@ pub(crate) async fn accept_tls(
             "This port requires TLS. Use an https:// URL.",
         );
         stream.write_all(&problem::raw(&problem)).await?;
-        drain(Either::Left(stream), state.clone()).await;
+        drain(without_tls(stream), state.clone()).await;
         return Err(io::Error::other("the client sent plain HTTP"));
+    }
+
+    if let Some(terminator) = terminator
+        && sm_tls::is_requested(&stream).await?
+    {
+        let plaintext = terminator.accept(stream).await?;
+        return Ok(Either::Left(Either::Right(plaintext)));
     }
 
     Ok(Either::Right(Box::new(acceptor.accept(stream).await?)))
 }
 
-fn tcp(stream: &ClientStream) -> &TcpStream {
+/// The client's socket; `None` if another process has the socket.
+fn tcp(stream: &ClientStream) -> Option<&TcpStream> {
     match stream {
-        Either::Left(stream) => stream,
-        Either::Right(stream) => stream.get_ref().0,
+        Either::Left(Either::Left(stream)) => Some(stream),
+        Either::Left(Either::Right(_)) => None,
+        Either::Right(stream) => Some(stream.get_ref().0),
     }
 }
 
@@ -511,7 +528,7 @@ impl Drop for ClientIo {
             return;
         };
         if self.state.reset.get() {
-            let _ = tcp(&stream).set_zero_linger();
+            let _ = tcp(&stream).map(TcpStream::set_zero_linger);
         } else if self.state.linger.get() && tokio::runtime::Handle::try_current().is_ok() {
             tokio::task::spawn_local(drain(stream, self.state.clone()));
         }

@@ -168,6 +168,7 @@ impl Gateway {
             edges: edges.clone(),
             canaries: canaries.clone(),
             health: health.clone(),
+            sm_tls: options.sm_tls.clone(),
             table: table_rx.clone(),
             published: gateway.start_published_ports(&options, table_rx.clone())?,
         });
@@ -354,6 +355,7 @@ fn tls_config(options: &Options, certificates: &CertificateReloader) -> Result<T
 
     Ok(TlsConfig {
         clients: (!options.certificates.is_empty()).then(|| certificates.acceptor().with_http2()),
+        sm_tls: options.sm_tls.clone(),
         instances: Connector::new(identity, expect_instances(identity))?,
         gateways: Connector::new(identity, AllowedPeers::roles(&[Role::Gateway]))?,
         mesh: Acceptor::new(identity, mesh_peers)?.with_http2(),

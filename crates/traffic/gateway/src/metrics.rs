@@ -7,6 +7,7 @@ use dujiang_routing::CompiledTable;
 use dujiang_routing::counts::LATENCY_BOUNDS;
 use dujiang_routing::policy::{Outcome, PolicyState};
 use dujiang_service::lock;
+use dujiang_service::sm_tls::Terminator;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -31,6 +32,7 @@ pub(crate) struct Metrics {
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
     pub(crate) published: Arc<PublishedCounts>,
+    pub(crate) sm_tls: Option<Terminator>,
 }
 
 impl fmt::Debug for Metrics {
@@ -42,6 +44,12 @@ impl fmt::Debug for Metrics {
 /// Encodes all metrics in the OpenMetrics text format.
 pub(crate) fn text(metrics: &Arc<Metrics>) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("dujiang_gateway");
+    if let Some(terminator) = &metrics.sm_tls {
+        let running = ConstGauge::new(i64::from(terminator.is_running()));
+        let help = "Whether the program that serves RFC 8998 and TLCP is running";
+        registry.register("sm_tls_up", help, running);
+    }
+
     registry.register_collector(Box::new(metrics.clone()));
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry)?;

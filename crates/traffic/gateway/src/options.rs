@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_pki::Identity;
+use dujiang_service::sm_tls::Terminator;
 use dujiang_types::HostId;
 
 use crate::limits;
@@ -32,6 +33,8 @@ pub struct Options {
     /// PEM files with certificate, chain and key for clients, selected by SNI; the last is the default. If the list is empty,
     /// clients are served without TLS.
     pub certificates: Vec<PathBuf>,
+    /// What serves the clients that ask for RFC 8998 or TLCP; `None` if the gateway has no SM2 certificate.
+    pub sm_tls: Option<Terminator>,
     /// The address on which the gateway accepts mutual TLS connections from other gateways and from local applications.
     pub mesh: SocketAddr,
     /// The address on which the gateway serves health checks, metrics, and the routing information for sidecars and a
@@ -145,6 +148,7 @@ impl Options {
             listen: any,
             listen_ipv6: None,
             certificates: Vec::new(),
+            sm_tls: None,
             mesh: any,
             admin: any,
             threads: 1,

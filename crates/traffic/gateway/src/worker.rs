@@ -16,6 +16,7 @@ use dujiang_routing::Destination;
 use dujiang_routing::affinity::AffinityKey;
 use dujiang_routing::decision::CompiledTable;
 use dujiang_service::eviction::{self, Candidate};
+use dujiang_service::sm_tls::Terminator;
 use dujiang_types::HostId;
 use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -65,6 +66,8 @@ pub(crate) struct WorkerConfig {
 pub(crate) struct TlsConfig {
     /// The TLS acceptor for clients; `None` if clients are served without TLS.
     pub(crate) clients: Option<PublicAcceptor>,
+    /// What serves the clients that ask for RFC 8998 or TLCP.
+    pub(crate) sm_tls: Option<Terminator>,
     /// The TLS connector to application instances.
     pub(crate) instances: Connector,
     /// The TLS connector to other gateways.

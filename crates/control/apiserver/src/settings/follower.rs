@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use dujiang_api::config::{AppliedSettings, ConsoleSettings, OidcConfig, Settings
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_pki::ServerCertificate;
+use dujiang_service::sm_tls::{self, Terminator};
 use dujiang_store::{Store, Txn};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -41,9 +42,11 @@ pub(crate) struct Follower {
     /// The API router that the console's listener serves. `None` if the command line has configured the console instead
     /// of the settings.
     api: Option<Router>,
-    /// The address on which the web console currently listens, and the path of its certificate if one is configured;
-    /// `None` if the console is not served.
-    console: Option<(SocketAddr, Option<PathBuf>)>,
+    /// The address on which the web console currently listens, and the settings with which it was opened; `None` if the
+    /// console is not served.
+    console: Option<(SocketAddr, ConsoleSettings)>,
+    /// What serves the console's clients that ask for the national algorithms.
+    sm_tls: Option<Terminator>,
     listener: JoinSet<()>,
 }
 
@@ -54,6 +57,7 @@ impl Follower {
             store,
             api,
             console: None,
+            sm_tls: None,
             listener: JoinSet::new(),
         }
     }
@@ -153,6 +157,11 @@ impl Follower {
             pending.insert("console".to_owned(), reason.to_owned());
         }
 
+        if self.sm_tls.as_ref().is_some_and(|tls| !tls.is_running()) {
+            let reason = "dujiang-sm-tls is not running; `dujiang-sm-tls --check FILE` says why";
+            pending.insert("console.sm_certificate".to_owned(), reason.to_owned());
+        }
+
         if self.store.is_shared() && console.listen.is_some() {
             let reason =
                 "each control host serves the console at its own address; remove the field";
@@ -173,7 +182,7 @@ impl Follower {
             return Ok(());
         };
 
-        let wanted = Some((address, settings.tls.clone()));
+        let wanted = Some((address, settings.clone()));
         if self.console == wanted {
             return Ok(());
         }
@@ -192,9 +201,15 @@ impl Follower {
             self.close_console().await;
         }
 
+        let start = |file| Terminator::start(sm_tls::program(), file);
+        let terminator = settings.sm_certificate.clone().map(start).transpose();
+        let terminator = terminator.map_err(|source| Error::Bind { address, source })?;
+        let certificate = settings.tls.clone();
         let (_, serving) =
-            console_listener::open(&self.app, api, address, settings.tls.clone()).await?;
+            console_listener::open(&self.app, api, address, certificate, terminator.clone())
+                .await?;
         self.close_console().await;
+        self.sm_tls = terminator;
         self.listener.spawn(serving);
         self.console = wanted;
         Ok(())
@@ -203,6 +218,7 @@ impl Follower {
     async fn close_console(&mut self) {
         self.listener.shutdown().await;
         self.console = None;
+        self.sm_tls = None;
     }
 }
 

@@ -190,6 +190,13 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
         errors,
     );
 
+    validate_certificates(
+        "spec.gateway.sm_certificate",
+        gateway.sm_certificate.as_slice(),
+        gateway,
+        errors,
+    );
+
     if let Some(dmz) = &gateway.dmz {
         let field = "spec.gateway.dmz.port";
         errors.check(field, HostSpec::check_port(dmz.port, UNPRIVILEGED_PORT_MIN));
@@ -201,6 +208,12 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
         validate_certificates(
             "spec.gateway.dmz.certificates",
             &dmz.certificates,
+            gateway,
+            errors,
+        );
+        validate_certificates(
+            "spec.gateway.dmz.sm_certificate",
+            dmz.sm_certificate.as_slice(),
             gateway,
             errors,
         );

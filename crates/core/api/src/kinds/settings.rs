@@ -152,6 +152,14 @@ fn validate_listeners(spec: &SettingsSpec, errors: &mut FieldErrors) {
     }
 
     validate_path("spec.console.tls", spec.console.tls.as_deref(), errors);
+
+    let sm_certificate = spec.console.sm_certificate.as_deref();
+    validate_path("spec.console.sm_certificate", sm_certificate, errors);
+    errors.require(
+        sm_certificate.is_none() || spec.console.tls.is_some(),
+        "spec.console.sm_certificate",
+        "applies only with `console.tls`; set that field too",
+    );
 }
 
 fn validate_oidc(oidc: &OidcConfig, errors: &mut FieldErrors) {

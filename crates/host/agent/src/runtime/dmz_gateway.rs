@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_pki::Role;
-use dujiang_service::files;
 use dujiang_service::process::Priority;
 use dujiang_service::sandbox::{Mount, NetworkMode, Spec};
+use dujiang_service::{files, sm_tls};
 
 use super::processes::{UID_BASE, create_group_dir, update_file};
 use super::{HostView, sandboxed};
@@ -50,9 +50,14 @@ pub(crate) fn dmz_gateway(view: &HostView<'_>) -> Option<DesiredProcess> {
         .certificates
         .iter()
         .map(|file| ("certificate", PathBuf::from(file)));
+    let sm_certificate = dmz
+        .sm_certificate
+        .as_ref()
+        .map(|file| ("sm-certificate", PathBuf::from(file)));
     for (number, (flag, source)) in [("identity", identity)]
         .into_iter()
         .chain(certificates)
+        .chain(sm_certificate)
         .enumerate()
     {
         let copy = keys.join(format!("{flag}-{number}.pem"));
@@ -62,10 +67,16 @@ pub(crate) fn dmz_gateway(view: &HostView<'_>) -> Option<DesiredProcess> {
         args.push(format!("--{flag}={}", copy.display()));
     }
 
+    let mut mounts = vec![Mount::read_only(&options.program), Mount::read_only(&keys)];
+    let sm_program = sm_tls::program();
+    if dmz.sm_certificate.is_some() && sm_program.is_file() {
+        mounts.push(Mount::read_only(&sm_program));
+    }
+
     let sandbox = Spec {
         uid: sandboxed::platform_program_uid(uid),
         dir: dir.join("sandbox"),
-        mounts: vec![Mount::read_only(&options.program), Mount::read_only(&keys)],
+        mounts,
         workdir: keys,
         network: NetworkMode::Host,
         is_required: sandboxed::is_required(view),

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use dujiang_commands::context::Context;
 use dujiang_gateway::{AccessLog, HostGateway, Options};
+use dujiang_service::sm_tls::{self, Terminator};
 use dujiang_service::{control_servers, logging};
 use dujiang_types::loss::RESPONSES_FILE;
 use dujiang_types::{Failure, HostId};
@@ -34,6 +35,9 @@ pub struct Args {
     /// PEM file with certificate, chain and key, selected by SNI; can be repeated. Other clients get the --identity certificate
     #[arg(long = "certificate", value_name = "FILE")]
     certificates: Vec<PathBuf>,
+    /// PEM file with SM2 certificates and keys, for clients that use RFC 8998 or TLCP
+    #[arg(long, value_name = "FILE", conflicts_with = "plain_http")]
+    sm_certificate: Option<PathBuf>,
     /// Serve clients without TLS
     #[arg(long, conflicts_with = "certificates")]
     plain_http: bool,
@@ -81,7 +85,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         context.identity().map(PathBuf::from)
     };
+    let start = |file| Terminator::start(sm_tls::program(), file);
+    let terminator = args.sm_certificate.clone().map(start).transpose();
+
     let options = Options {
+        sm_tls: terminator.map_err(|error| Failure::because("cannot start a thread", &error))?,
         certificates: args
             .certificates
             .iter()
