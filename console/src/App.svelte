@@ -21,7 +21,7 @@
 
   const RUNBOOKS_DELAY_MS = 3_000;
 
-  const user = $derived(session.current?.must_change_password ? '' : session.user);
+  const user = $derived(session.current?.must_change_password || session.current?.must_enroll_second_factor ? '' : session.user);
   const canReadAlerts = $derived(!!user && session.can('metrics.read'));
   const isOverviewHome = $derived(homeOf(session.current?.roles ?? []) === 'platform' && !scopes.selected);
   const showsOverview = $derived(route.path === '/' ? isOverviewHome : route.path === '/platform' && !session.isTenantUser);

@@ -50,15 +50,15 @@ class SessionStore {
     this.update(await send<Session>('POST', '/v1/session', { user, password, code }));
   }
 
-  /** Redirects to the identity provider. */
-  startOidc(redirect: OidcRedirect): void {
-    sessionStorage.setItem(OIDC_STATE_KEY, JSON.stringify(redirect));
+  /** Redirects to the identity provider of the platform, or of `tenant`. */
+  startOidc(redirect: OidcRedirect, tenant?: string): void {
+    sessionStorage.setItem(OIDC_STATE_KEY, JSON.stringify({ ...redirect, tenant }));
     location.assign(redirect.url);
   }
 
   /** Handles the OIDC callback. Rejects a `state` that this browser did not send. */
   async completeOidc(callback: URLSearchParams): Promise<void> {
-    const pending = JSON.parse(sessionStorage.getItem(OIDC_STATE_KEY) ?? '{}') as Partial<OidcRedirect>;
+    const pending = JSON.parse(sessionStorage.getItem(OIDC_STATE_KEY) ?? '{}') as Partial<OidcRedirect> & { tenant?: string };
     sessionStorage.removeItem(OIDC_STATE_KEY);
     if (!pending.state || callback.get('state') !== pending.state) {
       throw new ApiError({ code: 'console.oidc_state_mismatch', title: '', status: 0 });
@@ -68,8 +68,8 @@ class SessionStore {
       const detail = callback.get('error_description') ?? callback.get('error') ?? '';
       throw new ApiError({ code: 'session.not_admitted', title: '', detail, status: 0 });
     }
-    const { verifier, nonce } = pending;
-    this.update(await send<Session>('POST', '/v1/session/oidc', { code, verifier, nonce }));
+    const { verifier, nonce, tenant } = pending;
+    this.update(await send<Session>('POST', '/v1/session/oidc', { code, verifier, nonce, tenant }));
   }
 
   async changePassword(old: string, password: string, code: string): Promise<void> {

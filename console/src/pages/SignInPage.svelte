@@ -1,4 +1,4 @@
-<!-- Sign-in with a password or OIDC, and the mandatory change of a one-time password. -->
+<!-- Sign-in with a password or OIDC, and what a user must do first: change the password, or enroll a second factor. -->
 <script lang="ts">
   import { onMount } from 'svelte';
   import type { OidcRedirect } from '../api/generated';
@@ -11,6 +11,8 @@
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import { t } from '../i18n/index.svelte';
   import { navigate, route } from '../router.svelte';
+
+  const TYPING_PAUSE_MS = 300;
 
   const mutation = new Mutation();
   let user = $state('');
@@ -35,6 +37,23 @@
     oidc = await get<OidcRedirect>('/v1/session/oidc').catch(() => null);
   });
 
+  // A member's name ends with the tenant, which may have a provider of its own.
+  const tenant = $derived(/@([a-z0-9-]+)$/.exec(user.trim())?.[1]);
+  let tenantOidc = $state.raw<{ tenant: string; redirect: OidcRedirect } | null>(null);
+
+  $effect(() => {
+    const wanted = tenant;
+    if (!wanted) return;
+    const timer = setTimeout(async () => {
+      const redirect = await get<OidcRedirect>(`/v1/session/oidc?tenant=${wanted}`).catch(() => null);
+      if (redirect) tenantOidc = { tenant: wanted, redirect };
+    }, TYPING_PAUSE_MS);
+    return () => clearTimeout(timer);
+  });
+
+  const provider = $derived(tenant ? (tenantOidc?.tenant === tenant ? tenantOidc.redirect : null) : oidc);
+  let isEnrolled = $state(false);
+
   async function submit(event: SubmitEvent) {
     event.preventDefault();
     await mutation.run(() => session.signIn(user.trim(), password, code));
@@ -48,10 +67,23 @@
 <main>
   <div class="card">
     <p class="brand"><Logo /> Dujiang</p>
-    {#if session.current}
+    {#if session.current?.must_change_password}
       <h1>{t().password.title}</h1>
       <p class="muted">{t().password.required(session.user)}</p>
       <PasswordForm current={password} />
+    {:else if session.current}
+      <h1>{t().totp.title}</h1>
+      <p class="muted">{t().totp.required(session.user)}</p>
+      {#await import('../components/access/TotpForm.svelte') then { default: TotpForm }}
+        <TotpForm ondone={() => (isEnrolled = true)} />
+      {/await}
+      <div>
+        {#if isEnrolled}
+          <button type="button" class="primary" onclick={() => void session.refresh()}>{t().totp.proceed}</button>
+        {:else}
+          <button type="button" onclick={() => void session.signOut()}>{t().account.signOut}</button>
+        {/if}
+      </div>
     {:else}
       <h1>{t().signIn.title}</h1>
       <form onsubmit={submit}>
@@ -74,9 +106,9 @@
         <ErrorMessage problem={mutation.problem} />
         <div><button class="primary" disabled={mutation.busy}>{t().signIn.title}</button></div>
       </form>
-      {#if oidc}
-        {@const redirect = oidc}
-        <div><button type="button" onclick={() => session.startOidc(redirect)}>{t().signIn.oidc(oidc.provider)}</button></div>
+      {#if provider}
+        {@const redirect = provider}
+        <div><button type="button" onclick={() => session.startOidc(redirect, tenant)}>{t().signIn.oidc(provider.provider)}</button></div>
       {/if}
     {/if}
   </div>

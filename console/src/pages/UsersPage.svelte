@@ -3,11 +3,10 @@
   import type { User, UserList } from '../api/generated';
   import { get } from '../api/http';
   import { Query } from '../api/request.svelte';
-  import AccessTokens from '../components/access/AccessTokens.svelte';
+  import ServiceTokensButton from '../components/access/ServiceTokensButton.svelte';
   import UserDialog from '../components/access/UserDialog.svelte';
   import UserStatus from '../components/access/UserStatus.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
-  import Dialog from '../components/ui/Dialog.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -42,16 +41,7 @@
       <td class="nowrap">{formatTime(user.created_at)}</td>
       <td>
         <ActionButton label="{t().resources.edit}…" permission="users.write" onclick={() => (editing = user)} />
-        {#if user.service}
-          <ActionButton label={t().tokens.title} permission="users.write">
-            {#snippet dialog(onclose)}
-              <Dialog title={user.name} {onclose}>
-                <AccessTokens user={user.name} />
-                <div class="actions"><button type="button" onclick={onclose}>{t().close}</button></div>
-              </Dialog>
-            {/snippet}
-          </ActionButton>
-        {/if}
+        {#if user.service}<ServiceTokensButton user={user.name} permission="users.write" />{/if}
       </td>
     {/snippet}
   </Table>

@@ -15,8 +15,8 @@
 
   const mutation = new Mutation();
   // svelte-ignore state_referenced_locally
-  const { name = '', display = '', roles = [`member@${scope}`], disabled = false, revision } = user ?? {};
-  const form = $state({ name: name.split('@')[0]!, display, disabled, grants: roles.map(splitGrant) });
+  const { name = '', display = '', roles = [`member@${scope}`], disabled = false, service = false, revision } = user ?? {};
+  const form = $state({ name: name.split('@')[0]!, display, disabled, service, grants: roles.map(splitGrant) });
   let isRemoving = $state(false);
   let password = $state('');
   let pending = $state.raw<OperationResponse>();
@@ -31,7 +31,7 @@
 
   async function save() {
     const roles = form.grants.map(({ role, scope }) => `${role}@${scope}`);
-    const request: UserRequest = { display: form.display, disabled: form.disabled, roles };
+    const request: UserRequest = { display: form.display, disabled: form.disabled, service: form.service, roles };
     showResult(await send('PUT', path, request, precondition(revision)));
   }
 
@@ -72,11 +72,15 @@
       {/each}
       <p><button type="button" onclick={() => form.grants.push({ role: 'member', scope })}>{t().resources.add}</button></p>
     </fieldset>
-    {#if user}<label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>{/if}
+    {#if user}
+      <label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>
+    {:else}
+      <label><input type="checkbox" bind:checked={form.service} /> {t().users.service}</label>
+    {/if}
   {/if}
   {#snippet buttons()}
     {#if user && !isRemoving}
-      <button type="button" disabled={mutation.busy} onclick={reset}>{t().users.reset}</button>
+      {#if !service}<button type="button" disabled={mutation.busy} onclick={reset}>{t().users.reset}</button>{/if}
       <button type="button" onclick={() => (isRemoving = true)}>{t().members.remove}…</button>
     {/if}
   {/snippet}

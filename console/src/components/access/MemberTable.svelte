@@ -12,6 +12,7 @@
   import Section from '../ui/Section.svelte';
   import Table from '../ui/Table.svelte';
   import MemberDialog from './MemberDialog.svelte';
+  import ServiceTokensButton from './ServiceTokensButton.svelte';
   import UserStatus from './UserStatus.svelte';
 
   /** With a `scope`, only the members who have a role there are shown. */
@@ -42,7 +43,10 @@
         <td>{user.display}</td>
         <td>{user.roles.map((grant) => formatGrant(t().roles, grant)).join(', ')}</td>
         <td class="nowrap"><UserStatus {user} /></td>
-        <td><ActionButton label="{t().members.manage}…" permission="members.write" onclick={() => (editing = user)} /></td>
+        <td>
+          <ActionButton label="{t().members.manage}…" permission="members.write" onclick={() => (editing = user)} />
+          {#if user.service}<ServiceTokensButton user={user.name} permission="members.write" />{/if}
+        </td>
       {/snippet}
     </Table>
     <p class="more small muted">{t().members.othersOmitted}</p>

@@ -9,6 +9,7 @@ export const messages = {
     member: 'Member',
     'tenant-admin': 'Tenant administrator',
     auditor: 'Auditor',
+    'security-administrator': 'Security administrator',
   },
   roleDescriptions: {
     administrator: 'manages users and resources',
@@ -18,6 +19,7 @@ export const messages = {
     member: 'manages applications, machines, volumes and networks in a scope',
     'tenant-admin': 'also manages members, projects, environments and flow rules in a scope',
     auditor: 'has read-only access to everything',
+    'security-administrator': 'manages users, keys and the security settings',
   },
   signIn: {
     title: 'Sign in',
@@ -28,7 +30,7 @@ export const messages = {
   },
   password: {
     title: 'Set a password',
-    required: (user: string) => `Replace the one-time password of ${user} to continue.`,
+    required: (user: string) => `The password of ${user} is a one-time password, or has expired. Replace it to continue.`,
     old: 'Current password',
     new: 'New password',
     confirm: 'Confirm password',
@@ -45,6 +47,8 @@ export const messages = {
     title: 'Two-factor authentication',
     enabled: 'Two-factor authentication is enabled.',
     disabled: 'Two-factor authentication is not enabled.',
+    required: (user: string) => `This platform requires a second factor. Set one up for ${user} to continue.`,
+    proceed: 'Continue',
     scan: 'Scan the QR code with an authenticator app, or enter the secret manually.',
     qrCode: 'QR code',
     old: 'Code from your current authenticator, or a recovery code',

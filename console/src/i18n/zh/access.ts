@@ -9,6 +9,7 @@ export const messages = {
     member: '成员',
     'tenant-admin': '租户管理员',
     auditor: '审计员',
+    'security-administrator': '安全管理员',
   },
   roleDescriptions: {
     administrator: '管理用户和资源',
@@ -18,6 +19,7 @@ export const messages = {
     member: '管理授权范围内的应用、云主机、云硬盘和网络',
     'tenant-admin': '另可管理授权范围内的成员、项目、环境和访问规则',
     auditor: '拥有全局只读权限',
+    'security-administrator': '管理用户、密钥和安全设置',
   },
   signIn: {
     title: '登录',
@@ -28,7 +30,7 @@ export const messages = {
   },
   password: {
     title: '设置密码',
-    required: (user: string) => `请先修改 ${user} 的一次性密码。`,
+    required: (user: string) => `${user} 的密码是一次性密码或已过期，请先修改。`,
     old: '当前密码',
     new: '新密码',
     confirm: '确认密码',
@@ -45,6 +47,8 @@ export const messages = {
     title: '双因素认证',
     enabled: '已启用双因素认证。',
     disabled: '未启用双因素认证。',
+    required: (user: string) => `本平台要求双因素认证。请先为 ${user} 设置第二因素。`,
+    proceed: '继续',
     scan: '请使用身份验证器扫描二维码，或手动输入密钥。',
     qrCode: '二维码',
     old: '当前验证器的验证码或恢复码',

@@ -102,6 +102,16 @@ impl Connector {
             .await
     }
 
+    /// Like [`Self::connect`], to a server outside the platform whose certificate must name `host`, which is a hostname
+    /// or an IP address.
+    pub async fn connect_to_host<S>(&self, host: &str, stream: S) -> io::Result<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        self.0.connect(name, stream).await
+    }
+
     /// Performs a TLS handshake only to learn the server's identity and its certificate's validity, and then closes the
     /// connection. The caller sets the timeout.
     pub async fn probe<S>(&self, address: IpAddr, stream: S) -> io::Result<Peer>

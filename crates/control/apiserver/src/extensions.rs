@@ -20,6 +20,7 @@ use crate::authn::{deleted_users, factors, sessions};
 use crate::flow_control::FlowControl;
 use crate::garbage_collector::GarbageCollector;
 use crate::revocation::HostRevocation;
+use crate::security::{AssessSecurityWorkflow, SecurityAdmission, idle_accounts, siem};
 use crate::settings::SettingsAdmission;
 use crate::{
     audit_history, handlers, host_keys, join_tokens, keys, operations, status, store_resumption,
@@ -30,7 +31,11 @@ use crate::{
 /// such as billing, then registers its own in the result.
 pub fn extensions() -> Extensions {
     let mut extensions = Extensions::new(dujiang_api::kinds::registry());
-    extensions.admission = vec![Box::new(HostRevocation), Box::new(SettingsAdmission)];
+    extensions.admission = vec![
+        Box::new(HostRevocation),
+        Box::new(SettingsAdmission),
+        Box::new(SecurityAdmission),
+    ];
     extensions.workflows = operations::built_in();
     extensions.collections = vec![audit_history::COLLECTION, operations::COLLECTION];
 
@@ -63,6 +68,14 @@ pub fn extensions() -> Extensions {
         store_resumption::ResumptionAudit
     });
 
+    extensions.state(idle_accounts::RecordedUse::default());
+    extensions.workflows.register::<AssessSecurityWorkflow>();
+    extensions.controller(Settings::new("idle-accounts"), |_| {
+        idle_accounts::IdleAccounts
+    });
+    let forwarding = Settings::new("audit-forwarding").backoff_max(siem::BACKOFF_MAX);
+    extensions.controller(forwarding.tolerating_unreadable(), |_| siem::AuditForwarder);
+
     extensions.state(host_keys::Attempts::default());
     extensions.workflows.register::<keys::RotateKeysWorkflow>();
     extensions
@@ -90,6 +103,8 @@ fn declare_records(extensions: &mut Extensions) {
         .record::<keys::SealedKeys>(ROOT_KEYS_KEY)
         .record::<persons::DeletedUser>(persons::DELETED_PREFIX)
         .record::<persons::DeletionScan>(DELETION_SCAN_KEY)
+        .record::<siem::Cursor>(siem::CURSOR_KEY)
+        .record::<jiff::Timestamp>(idle_accounts::PREFIX)
         .record::<sessions::Session>(sessions::PREFIX)
         .record::<users::User>(users::PREFIX);
 }

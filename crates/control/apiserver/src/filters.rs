@@ -27,6 +27,7 @@ use futures_util::StreamExt as _;
 use crate::audit::{self, AuditContext};
 use crate::authn::credentials::{self, active_session};
 use crate::flow_control::FlowControl;
+use crate::security::idle_accounts;
 use crate::state::App;
 use crate::{operations, upload_pace};
 
@@ -211,6 +212,8 @@ async fn authorize(
     parts: &mut Parts,
 ) -> ApiResult<Scope> {
     credentials::check_credentials(app, &app.limits, &request.caller, parts, request.action)?;
+    idle_accounts::record_use(app, &request.caller).await;
+
     if mode != Mode::Filtered {
         return request
             .authorize_path(app, requested, mode == Mode::Deferred)

@@ -25,6 +25,7 @@ mod openapi;
 pub mod operations;
 pub mod precondition;
 mod revocation;
+mod security;
 mod server;
 mod settings;
 mod state;

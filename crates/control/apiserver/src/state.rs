@@ -29,6 +29,7 @@ use crate::authn::passwords::Hasher;
 use crate::error::Error;
 use crate::keys::KeyCustody;
 use crate::operations::OperatorCa;
+use crate::security::siem::ClientIdentity;
 
 /// The TLS identity of an API server, and the root keys with which it issues certificates and derives passwords.
 #[derive(Debug, Clone)]
@@ -126,6 +127,7 @@ impl ServerState {
         extensions.insert(Arc::clone(&audit_log));
         extensions.insert(Arc::clone(&deleted_users));
         extensions.insert(hasher.clone());
+        extensions.insert(ClientIdentity(trust.identity.clone()));
         extensions.insert(Streams::new(closing.clone()));
         extensions.insert(LocalServer {
             address,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dujiang_access::audit::Entry;
-use dujiang_access::{Grant, member};
+use dujiang_access::{Grant, Role, duty, member};
 use dujiang_api::operation::{UserAccess, UserChange};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::{persons, users};
@@ -55,6 +55,7 @@ pub(crate) async fn plan(
     };
 
     let roles = parse_roles(name, roles)?;
+    check_security_roles(cluster, &roles, *disabled)?;
     let new_roles = format!(
         "{}{}",
         join(&roles),
@@ -114,6 +115,8 @@ pub(crate) async fn plan(
         disabled: *disabled,
         service: *service,
         password: hash,
+        password_changed_at: None,
+        previous_passwords: Vec::new(),
         must_change: !service,
         activated: false,
         subject: None,
@@ -147,6 +150,26 @@ fn parse_roles(name: &str, roles: &BTreeSet<String>) -> ApiResult<BTreeSet<Grant
     Ok(roles)
 }
 
+/// Checks that the roles respect the separation of duties, and that every control server knows them.
+fn check_security_roles(
+    cluster: &Cluster,
+    roles: &BTreeSet<Grant>,
+    is_disabled: bool,
+) -> ApiResult<()> {
+    let is_new_role = |grant: &Grant| grant.role == Role::SecurityAdministrator;
+    if roles.iter().any(is_new_role) && cluster.is_platform_upgrading() {
+        let detail = "a security administrator cannot be appointed during an upgrade; finalize the upgrade first";
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    let cache = cluster.unguarded_snapshot();
+    if !is_disabled && cache.settings().security.separates_duties() {
+        duty::check(roles).map_err(|conflict| ApiError::invalid(format!("roles: {conflict}")))?;
+    }
+
+    Ok(())
+}
+
 /// Builds the transaction that deletes the user `name` if `change` is a deletion, and otherwise resets the user to a
 /// one-time password. Both remove the second factor and end the user's sessions.
 async fn plan_revocation(
@@ -177,8 +200,15 @@ async fn plan_revocation(
     let (password, hash) = one_time_password(cluster, user.service, share).await?;
     let activated = user.activated || !user.must_change;
     let must_change = !user.service;
+    let remembered = cluster
+        .unguarded_snapshot()
+        .settings()
+        .security
+        .remembered_passwords();
     let user = users::User {
         password: hash,
+        // A reset must not be a way back to a recent password. Without a history, no old hash is kept.
+        previous_passwords: user.recent_passwords(if remembered > 1 { remembered } else { 0 }),
         must_change,
         activated,
         subject: None,

@@ -173,9 +173,10 @@ pub async fn has_approver(cluster: &Cluster, caller: &str) -> ApiResult<bool> {
         }
 
         // Outside production the first user has every role, and must still be able to work alone.
+        // The first user of version 0.1 lacks the role of the security administrator, which did not exist then.
         let has_all = Role::ALL
             .iter()
-            .filter(|role| !role.is_tenant_role())
+            .filter(|role| !role.is_tenant_role() && **role != Role::SecurityAdministrator)
             .all(has_role);
         if has_role(&Role::Approver) && (production || !has_all) {
             approvers.insert(name);

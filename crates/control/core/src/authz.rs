@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{FromRequest, Request};
+use dujiang_access::member;
 use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant};
 use dujiang_api::config::SettingsSpec;
@@ -338,6 +339,10 @@ impl AuthzRequest {
             }
             _ => false,
         };
+        if !is_own && let Some(scope) = self.authorize_member_tokens(cluster, requested).await? {
+            return Ok(scope);
+        }
+
         let request = Self {
             action: if is_own { Action::StatusRead } else { *action },
             ..self.clone()
@@ -345,6 +350,40 @@ impl AuthzRequest {
 
         request.authorize(cluster, resource).await?;
         Ok(scope)
+    }
+
+    /// Whoever manages a tenant's members also manages their tokens, such as the tokens of the tenant's service accounts.
+    /// Returns the tenant's scope if this request is permitted for that reason.
+    async fn authorize_member_tokens(
+        &self,
+        cluster: &Cluster,
+        requested: &RequestScope,
+    ) -> ApiResult<Option<Scope>> {
+        const TENANTS: &str = "tenants";
+
+        let action = match self.action {
+            Action::AccessTokensRead => Action::MembersRead,
+            Action::AccessTokensWrite => Action::MembersWrite,
+            _ => return Ok(None),
+        };
+        let (Ok(()), Some(tenant)) = (
+            member::check_user_name(&self.name),
+            member::tenant_of(&self.name),
+        ) else {
+            return Ok(None);
+        };
+
+        let resource = AuthzResource::load(cluster, TENANTS, tenant, requested).await?;
+        let scope = resource.inner_scope.clone();
+        let request = Self {
+            caller: self.caller.clone(),
+            action,
+            kind: TENANTS.to_owned(),
+            name: tenant.to_owned(),
+        };
+        let result = request.authorize(cluster, resource).await;
+
+        Ok(result.is_ok().then_some(scope))
     }
 
     /// Returns the part of a collection on which the caller may perform the action. Fails if the action is permitted on

@@ -12,27 +12,29 @@ use dujiang_service::lock;
 use crate::Cluster;
 use crate::cache::ResourceCache;
 
-/// The text of the custom policies, which may be empty; `None` if the settings are corrupt.
-fn source(cache: &ResourceCache) -> Option<&str> {
+/// The text of the custom policies, which may be empty, and whether duties are separated; `None` if the settings are
+/// corrupt.
+fn source(cache: &ResourceCache) -> Option<(&str, bool)> {
     let Some(record) = cache.settings_record() else {
-        return Some("");
+        return Some(("", false));
     };
 
-    let settings = record.object::<SettingsSpec>()?;
-    Some(settings.spec.policies.as_deref().unwrap_or_default())
+    let spec = &record.object::<SettingsSpec>()?.spec;
+    let custom = spec.policies.as_deref().unwrap_or_default();
+    Some((custom, spec.security.separates_duties()))
 }
 
 /// The authorization policies as compiled from one text of the custom policies, as returned by [`source`]. If that text
 /// is invalid or unreadable, the policies deny all user requests.
 #[derive(Debug)]
 struct Compiled {
-    source: Option<String>,
+    source: Option<(String, bool)>,
     policies: Arc<Policies>,
     is_valid: bool,
 }
 
 impl Compiled {
-    fn new(source: Option<&str>) -> Self {
+    fn new(source: Option<(&str, bool)>) -> Self {
         let fail_closed = |reason: String| {
             tracing::error!(
                 reason,
@@ -43,7 +45,7 @@ impl Compiled {
             ))
         };
 
-        let parsed = source.map(Policies::with_custom);
+        let parsed = source.map(|(custom, is_separated)| Policies::compile(custom, is_separated));
         let is_valid = matches!(parsed, Some(Ok(_)));
         let policies = match parsed {
             Some(Ok(policies)) => policies,
@@ -52,7 +54,7 @@ impl Compiled {
         };
 
         Self {
-            source: source.map(str::to_owned),
+            source: source.map(|(custom, is_separated)| (custom.to_owned(), is_separated)),
             policies: Arc::new(policies),
             is_valid,
         }
@@ -67,10 +69,13 @@ pub struct PolicyLoader(Arc<Mutex<Option<Arc<Compiled>>>>);
 fn compiled(cluster: &Cluster) -> Arc<Compiled> {
     let mut latest = lock(&cluster.extension::<PolicyLoader>().0);
     let cache = cluster.unguarded_snapshot();
-    let text = source(&cache);
+    let current = source(&cache);
 
-    latest.take_if(|compiled| compiled.source.as_deref() != text);
-    Arc::clone(latest.get_or_insert_with(|| Arc::new(Compiled::new(text))))
+    latest.take_if(|compiled| {
+        let source = compiled.source.as_ref();
+        source.map(|(custom, is_separated)| (custom.as_str(), *is_separated)) != current
+    });
+    Arc::clone(latest.get_or_insert_with(|| Arc::new(Compiled::new(current))))
 }
 
 /// Returns the Cedar policies that authorize users now, built-in and custom, and compiles them if the settings have

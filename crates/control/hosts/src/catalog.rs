@@ -10,6 +10,7 @@ use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
+use dujiang_api::security::SecurityProfile;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::singleton::SingletonStatus;
 use dujiang_api::status::Restored;
@@ -126,10 +127,22 @@ impl Catalog {
         });
         self.storage = storage::assignments(cache, &self.keys);
         self.collectors = cache.datacenters.keys().flat_map(collectors).collect();
+
+        // Corrupt settings may have had a profile, and must not make the collectors delete logs.
+        let logs_days_min = if cache.has_corrupt_settings() {
+            SecurityProfile::Mlps3.limits().logs_days
+        } else {
+            cache.settings().security.logs_days_min()
+        };
         self.data_centers = cache
             .datacenters
             .iter()
-            .map(|(id, dc)| (id.clone(), Arc::new(dc.clone())))
+            .map(|(id, dc)| {
+                let mut dc = dc.clone();
+                let retention = &mut dc.spec.telemetry.retention;
+                retention.logs_days = retention.logs_days.max(logs_days_min);
+                (id.clone(), Arc::new(dc))
+            })
             .collect();
         self.hosts = cache
             .hosts

@@ -175,6 +175,8 @@ actions! {
     MembersRead = "members.read", Denied;
     /// Add, update, disable, reset or remove a tenant's members.
     MembersWrite = "members.write", Change;
+    /// Examine the security controls, and sign the findings as evidence.
+    SecurityAssess = "security.assess", Change;
     /// Read the audit log.
     AuditRead = "audit.read", Denied;
 }

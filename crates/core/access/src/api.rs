@@ -85,6 +85,9 @@ pub struct Session {
     pub expires_at: Option<Timestamp>,
     /// Whether other requests are denied until the password is changed.
     pub must_change_password: bool,
+    /// Whether other requests are denied until the user has enrolled a second factor, or has signed in with one.
+    #[serde(default)]
+    pub must_enroll_second_factor: bool,
     /// Whether login requires a TOTP code.
     #[serde(default)]
     pub second_factor: bool,

@@ -32,6 +32,8 @@ const RESUMES_AFTER: &str = "resumes_after";
 const MASK: &str = "***";
 /// A field is treated as a secret, and masked, if its name contains any of these words.
 const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
+/// The security settings whose names look like secrets. An auditor must see their values.
+const NOT_SECRETS: [&str; 2] = ["password_max_age_days", "password_history"];
 /// The largest document that an audit entry stores. A larger document is replaced by its size and digest.
 const DOCUMENT_BYTES_MAX: usize = 16 * 1024;
 
@@ -330,9 +332,8 @@ pub fn redact(value: Value) -> Value {
 
 fn mask_secrets(value: Value) -> Value {
     let is_secret = |name: &str| {
-        SECRETS
-            .iter()
-            .any(|secret| name.to_lowercase().contains(secret))
+        let lowercase = name.to_lowercase();
+        SECRETS.iter().any(|secret| lowercase.contains(secret)) && !NOT_SECRETS.contains(&name)
     };
     match value {
         Value::Object(fields) => {

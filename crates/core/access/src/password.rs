@@ -35,6 +35,9 @@ pub enum PasswordError {
     /// The new password is the same as the current password.
     #[error("the new password must differ from the current one")]
     Same,
+    /// The new password is one of the user's recent passwords.
+    #[error("the password was used recently; choose one that you have not used before")]
+    Reused,
 }
 
 /// Checks a new password of `user`. Rejects a password that is too short, too long, too repetitive or too common, or

@@ -144,7 +144,7 @@ impl Person {
     }
 
     /// Returns the roles that this person's operator certificate has now: the [`Role::CERTIFICATE_ROLES`] that the
-    /// account has outside tenants, or all three for a break-glass certificate, whose name has no account. An error
+    /// account has outside tenants, or all of them for a break-glass certificate, whose name has no account. An error
     /// means that the certificate must be refused.
     pub fn certificate_roles(
         &self,

@@ -23,7 +23,8 @@ unless
             AnyScope::"application-team",
             AnyScope::"member",
             AnyScope::"tenant-admin",
-            AnyScope::"auditor"
+            AnyScope::"auditor",
+            AnyScope::"security-administrator"
         ]
 };
 
@@ -74,7 +75,8 @@ when
             AnyScope::"operator",
             AnyScope::"approver",
             AnyScope::"application-team",
-            AnyScope::"auditor"
+            AnyScope::"auditor",
+            Staff::"security-administrator"
         ]
 }
 unless { action == Action::"resources.read" && resource.class == "restricted" };
@@ -177,6 +179,37 @@ permit (
     ],
     resource
 );
+
+// The security administrator manages accounts and keys. Admission limits a write of the settings or of a tenant to
+// the security fields.
+@id("security-administration")
+permit (
+    principal in Staff::"security-administrator",
+    action in [
+        Action::"users.read",
+        Action::"users.write",
+        Action::"members.read",
+        Action::"members.write",
+        Action::"access-tokens.read",
+        Action::"access-tokens.write",
+        Action::"keys.read",
+        Action::"keys.rotate",
+        Action::"operators.renew",
+        Action::"controllers.read",
+        Action::"resources.write"
+    ],
+    resource
+)
+unless { action == Action::"resources.write" && !["settings", "tenants"].contains(resource.kind) };
+
+// Each of the three administrators can have the security controls examined.
+@id("assessment")
+permit (
+    principal,
+    action == Action::"security.assess",
+    resource
+)
+when { principal in [Staff::"administrator", Staff::"security-administrator", Staff::"auditor"] };
 
 // Application teams and a tenant's users manage workloads. Admission separately requires an operator certificate
 // to change one that runs as the platform's user.

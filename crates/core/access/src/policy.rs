@@ -102,6 +102,11 @@ impl Policies {
     /// Parses and validates the Cedar source `custom`, and combines its policies with the built-in policies. Fails if
     /// the source is invalid.
     pub fn with_custom(custom: &str) -> Result<Self, PolicyError> {
+        Self::compile(custom, false)
+    }
+
+    /// Like [`Self::with_custom`]. If `separates_duties`, also adds the policy for the [separation of duties](crate::duty).
+    pub fn compile(custom: &str, separates_duties: bool) -> Result<Self, PolicyError> {
         with_large_stack(|| {
             let named = |position, id: &str| {
                 if id.is_empty() {
@@ -114,6 +119,13 @@ impl Policies {
             let mut all = BUILT_IN.clone();
             all.merge(&custom, false)
                 .map_err(|error| PolicyError::without_position(&error))?;
+
+            if separates_duties {
+                let separation =
+                    parser::parse(include_str!("separation.cedar"), |_, id| id.to_owned())?;
+                all.merge(&separation, false)
+                    .map_err(|error| PolicyError::without_position(&error))?;
+            }
 
             Self::new(all)
         })

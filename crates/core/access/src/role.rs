@@ -34,11 +34,13 @@ pub enum Role {
     TenantAdmin,
     /// Has read-only access, including to the audit log.
     Auditor,
+    /// Manages users, keys and the security settings, and nothing else.
+    SecurityAdministrator,
 }
 
 impl Role {
     /// Every role, in the order of the documented permission matrix.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Administrator,
         Self::Operator,
         Self::Approver,
@@ -46,10 +48,16 @@ impl Role {
         Self::Member,
         Self::TenantAdmin,
         Self::Auditor,
+        Self::SecurityAdministrator,
     ];
 
-    /// The roles that an operator certificate can have. A break-glass certificate, whose name has no account, has all three.
-    pub const CERTIFICATE_ROLES: [Self; 3] = [Self::Administrator, Self::Operator, Self::Approver];
+    /// The roles that an operator certificate can have. A break-glass certificate, whose name has no account, has them all.
+    pub const CERTIFICATE_ROLES: [Self; 4] = [
+        Self::Administrator,
+        Self::Operator,
+        Self::Approver,
+        Self::SecurityAdministrator,
+    ];
 
     /// Whether the role must be granted within a tenant, project or environment. Without such a scope, the role only
     /// permits reading the status summary.
@@ -67,6 +75,7 @@ impl Role {
             Self::Member => "member",
             Self::TenantAdmin => "tenant-admin",
             Self::Auditor => "auditor",
+            Self::SecurityAdministrator => "security-administrator",
         }
     }
 }

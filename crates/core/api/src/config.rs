@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use dujiang_types::{DcId, SignatureAlgorithm};
+use dujiang_types::auth::is_loopback_url;
+use dujiang_types::validation::check_url;
+use dujiang_types::{DcId, FieldErrors, SignatureAlgorithm};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -13,6 +15,7 @@ use crate::host::HostSpec;
 use crate::network::AddressRange;
 use crate::platform::TimingProfile;
 use crate::proxies::TrustedProxies;
+use crate::security::SecuritySettings;
 use crate::unit::{FailoverPolicy, UnitSpec};
 use crate::{Kind as _, Resource};
 
@@ -52,6 +55,9 @@ pub struct SettingsSpec {
     /// The OpenID Connect provider through which users sign in to the console.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<OidcConfig>,
+    /// The controls for signing in, for administrators and for the audit log.
+    #[serde(skip_serializing_if = "SecuritySettings::is_default")]
+    pub security: SecuritySettings,
     /// The load balancers in front of the gateways and the console, which are trusted to name a client's address.
     #[serde(skip_serializing_if = "TrustedProxies::is_empty")]
     pub proxies: TrustedProxies,
@@ -193,6 +199,41 @@ pub struct OidcConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub ca_file: Option<PathBuf>,
+}
+
+impl OidcConfig {
+    /// Adds an error for each invalid field, as a field of `spec.oidc`.
+    pub fn validate(&self, errors: &mut FieldErrors) {
+        if self.issuer.starts_with("https://") {
+            errors.check("spec.oidc.issuer", check_url(&self.issuer));
+            errors.require(
+                self.ca_file.is_some(),
+                "spec.oidc.ca_file",
+                "is required to verify the provider's TLS certificate",
+            );
+        } else if !is_loopback_url(&self.issuer) {
+            errors.add(
+                "spec.oidc.issuer",
+                format!("{:?} must start with https://", self.issuer),
+            );
+        }
+
+        errors.check("spec.oidc.console_url", check_url(&self.console_url));
+        validate_path("spec.oidc.ca_file", self.ca_file.as_deref(), errors);
+        validate_path(
+            "spec.oidc.client_secret_file",
+            self.client_secret_file.as_deref(),
+            errors,
+        );
+    }
+}
+
+pub(crate) fn validate_path(field: &str, path: Option<&Path>, errors: &mut FieldErrors) {
+    errors.require(
+        path.is_none_or(Path::is_absolute),
+        field,
+        "must be an absolute path",
+    );
 }
 
 fn default_username_claim() -> String {

@@ -14,6 +14,9 @@ const OFFSET_FAILURE: SignedDuration = SignedDuration::from_secs(30);
 /// The advice that `dujiang doctor` gives with any finding about a host's clock.
 pub const CLOCK_REMEDY: &str = "install chrony, and give all hosts the same NTP servers";
 
+/// The check of a host's encryption at rest, which a security assessment also reads.
+pub const ENCRYPTION: Check = Check("encryption");
+
 /// The outcome of a check, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]

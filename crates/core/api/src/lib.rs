@@ -58,6 +58,7 @@ pub mod report;
 pub mod resource;
 pub mod rollout;
 pub mod rpo;
+pub mod security;
 pub mod selector;
 pub mod service;
 pub mod settings;

@@ -110,12 +110,13 @@ error_codes! {
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";
         CodeRequired = "session.code_required", 401, "A second-factor code is required";
         CodeInvalid = "session.code_invalid", 401, "The second-factor code is not valid";
+        SecondFactorRequired = "session.second_factor_required", 403, "The platform requires a second factor";
         NotAdmitted = "session.not_admitted", 403, "The authenticated identity has no account on this platform";
         ProviderUnavailable = "session.provider_unavailable", 503, "The identity provider is unavailable";
         SessionLocked = "session.locked", 429, "Too many failed login attempts";
         TooManyRequests = "session.too_many_requests", 429, "Too many requests; retry to learn the outcome";
         CsrfMissing = "session.csrf_missing", 403, "The CSRF token is missing or invalid";
-        PasswordExpired = "password.expired", 403, "The one-time password must be changed first";
+        PasswordExpired = "password.expired", 403, "The password must be changed first";
         PasswordWeak = "password.weak", 422, "The password is too weak";
         NotFound = "resource.not_found", 404, "The resource does not exist";
         AlreadyExists = "resource.already_exists", 409, "The resource already exists";

@@ -21,9 +21,9 @@ use dujiang_service::http::ClientAddr;
 use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 
-use super::deleted_users;
 use super::limits::Limits;
 use super::sessions::{self, ActiveSession};
+use super::{deleted_users, restrictions};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
@@ -71,6 +71,10 @@ impl Credential for Presented {
     }
 
     async fn has_ended(&self, cluster: &Cluster, caller: &Caller) -> ApiResult<bool> {
+        if restrictions::check_person(cluster, caller).is_err() {
+            return Ok(true);
+        }
+
         let opened = match &self.proof {
             Proof::Session(opened) => opened,
             Proof::Certificate(validity) => {
@@ -83,6 +87,7 @@ impl Credential for Presented {
             return Ok(true);
         };
         Ok(current.user.value.roles != opened.user.value.roles
+            || restrictions::must_enroll(cluster, &current)
             || current.refusal(store).await?.is_some())
     }
 }
@@ -183,8 +188,8 @@ fn certificate_holder(cluster: &Cluster, peer: &Peer, from: IpAddr) -> ApiResult
 }
 
 /// Checks whether an authenticated caller may make requests at all. Refuses a credential whose access has ended, a
-/// removed host, a user over the rate limit, a cookie request with side effects but no CSRF token, and a user who must
-/// first change the password.
+/// removed host, a user over the rate limit, a cookie request with side effects but no CSRF token, and a user whom the
+/// [security settings](restrictions) restrict.
 pub(crate) fn check_credentials(
     cluster: &Cluster,
     limits: &Limits,
@@ -194,6 +199,10 @@ pub(crate) fn check_credentials(
 ) -> ApiResult<()> {
     if let Some(refusal) = Presented::of(caller).and_then(|presented| presented.refusal.as_ref()) {
         return Err(ApiError::new(Code::Forbidden, refusal.clone()));
+    }
+
+    if caller.machine.is_none() {
+        restrictions::check_person(cluster, caller)?;
     }
 
     let Some(active) = active_session(caller) else {
@@ -229,19 +238,7 @@ pub(crate) fn check_credentials(
         ));
     }
 
-    let exempt = [
-        Action::SessionsRead,
-        Action::SessionsDelete,
-        Action::PasswordsChange,
-    ];
-    if active.user.value.must_change && !exempt.contains(&action) {
-        return Err(ApiError::new(
-            Code::PasswordExpired,
-            "change it with POST /v1/session/password",
-        ));
-    }
-
-    Ok(())
+    restrictions::check_session(cluster, active, action)
 }
 
 /// The CSRF token of a request. A browser cannot set headers on a WebSocket, so there it is the last subprotocol.

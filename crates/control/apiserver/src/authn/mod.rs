@@ -8,4 +8,5 @@ mod id_token;
 pub(crate) mod limits;
 pub(crate) mod oidc;
 pub(crate) mod passwords;
+pub(crate) mod restrictions;
 pub(crate) mod sessions;

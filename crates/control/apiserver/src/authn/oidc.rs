@@ -3,6 +3,7 @@
 //! The provider only authenticates; roles come from the local user of the same name. The browser keeps the
 //! login state, so any control server can complete a login.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -21,6 +22,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::{id_token, sessions};
 
+/// The plural of the kind `Tenant`, whose field `oidc` names the provider of its members. The cloud service registers it.
+pub(crate) const TENANTS: &str = "tenants";
+/// The values of the claim `amr` (RFC 8176) that stand for a second factor.
+const SECOND_FACTOR_METHODS: [&str; 5] = ["mfa", "otp", "hwk", "sc", "sms"];
 /// The console's path to which the OpenID Connect provider redirects the browser after a login.
 const REDIRECT_PATH: &str = "/signed-in";
 /// How long the control server waits for each response from the OpenID Connect provider.
@@ -94,6 +99,9 @@ pub(crate) struct OidcCallback {
     code: String,
     verifier: String,
     nonce: String,
+    /// The tenant at whose provider the login was started. Absent for the platform's provider.
+    #[serde(default)]
+    pub(crate) tenant: Option<String>,
 }
 
 /// The identity of a user whom the OpenID Connect provider has authenticated: the name on the platform, and the
@@ -105,6 +113,8 @@ pub(crate) struct OidcIdentity {
     /// The provider's issuer URL and its ID of the user, separated by a space. Unlike the user's name, this value is
     /// never reassigned to another person.
     pub(crate) subject: String,
+    /// Whether the provider states that the user has presented a second factor.
+    pub(crate) has_second_factor: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -133,7 +143,8 @@ struct Tokens {
 #[derive(Debug)]
 pub(crate) struct OidcClient {
     identity: Identity,
-    discovery: Mutex<Option<CachedDiscovery>>,
+    /// The recently fetched endpoints, by issuer.
+    discovery: Mutex<BTreeMap<String, CachedDiscovery>>,
 }
 
 impl OidcClient {
@@ -227,8 +238,18 @@ impl OidcClient {
             .ok_or_else(|| Error::Claim(config.username_claim.clone()))?
             .to_owned();
 
+        let methods = claims
+            .others
+            .get("amr")
+            .and_then(serde_json::Value::as_array);
+        let has_second_factor = methods
+            .into_iter()
+            .flatten()
+            .any(|method| SECOND_FACTOR_METHODS.iter().any(|known| method == known));
+
         Ok(OidcIdentity {
             name,
+            has_second_factor,
             subject: format!("{} {}", config.issuer, claims.sub),
         })
     }
@@ -240,7 +261,7 @@ impl OidcClient {
             cached.config == *config && cached.at.elapsed() < DISCOVERY_TTL
         };
         if let Some(endpoints) = cached()
-            .as_ref()
+            .get(&config.issuer)
             .filter(is_valid)
             .map(|cached| cached.endpoints.clone())
         {
@@ -256,11 +277,14 @@ impl OidcClient {
             return Err(Error::Issuer(endpoints.issuer));
         }
 
-        *cached() = Some(CachedDiscovery {
+        let fetched = CachedDiscovery {
             config: config.clone(),
             at: Instant::now(),
             endpoints: endpoints.clone(),
-        });
+        };
+        let mut cached = cached();
+        cached.retain(|_, other| other.at.elapsed() < DISCOVERY_TTL);
+        cached.insert(config.issuer.clone(), fetched);
         Ok(endpoints)
     }
 

@@ -55,6 +55,19 @@ pub(crate) struct Session {
     /// The roles and origin of an API token. `None` for a login session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scope: Option<Scope>,
+    /// How the person has signed in. A personal token inherits this from the session that created the token.
+    #[serde(default)]
+    pub(crate) sign_in: SignIn,
+}
+
+/// How a person has proven their identity. Version 0.1 did not record this, so its sessions count as password only.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SignIn {
+    /// Whether an OIDC provider, and not the platform, has checked the credentials.
+    pub(crate) is_federated: bool,
+    /// Whether a second factor was presented, to the platform or to the provider.
+    pub(crate) has_second_factor: bool,
 }
 
 /// The details that an API token has in addition to a login session: its label, its roles, and who created it and when.
@@ -236,14 +249,16 @@ pub(crate) async fn create(
     txn: Txn,
     name: &str,
     user: Stored<User>,
-    now: Timestamp,
+    sign_in: SignIn,
 ) -> Result<(Txn, ActiveSession)> {
+    let now = Timestamp::now();
     let session = Session {
         user: name.to_owned(),
         generation: user.value.generation,
         expires_at: now + LIFETIME,
         seen_at: now,
         scope: None,
+        sign_in,
     };
     let token = new_token();
     let lease = store.grant(LIFETIME).await?;
@@ -260,6 +275,26 @@ pub(crate) async fn create(
     ))
 }
 
+/// Adds to `txn` that the user of a login session has just proven a second factor, by enrolling it.
+pub(crate) async fn add_second_factor(
+    store: &dyn Store,
+    txn: Txn,
+    active: &ActiveSession,
+) -> Result<Txn> {
+    let key = key(&active.token);
+    let entry = store.get(&key).await?;
+    let Some((revision, lease)) = entry.and_then(|entry| Some((entry.revision, entry.lease?)))
+    else {
+        return Ok(txn);
+    };
+
+    let mut session = active.session.clone();
+    session.sign_in.has_second_factor = true;
+    Ok(txn
+        .check(&*key, revision)
+        .put_leased(key, codec::encode(&session)?, lease))
+}
+
 /// Generates the secret of an API token.
 pub(crate) fn new_api_secret() -> String {
     format!("{API_TOKEN_PREFIX}{}", new_token())
@@ -271,7 +306,7 @@ pub(crate) async fn issue(
     store: &dyn Store,
     name: &str,
     user: &User,
-    scope: Scope,
+    (scope, sign_in): (Scope, SignIn),
     secret_digest: &str,
     expires_at: Timestamp,
 ) -> Result<(Txn, Token)> {
@@ -282,6 +317,7 @@ pub(crate) async fn issue(
         expires_at,
         seen_at: now,
         scope: Some(scope),
+        sign_in,
     };
     let key = format!("{PREFIX}{secret_digest}");
 

@@ -17,6 +17,7 @@ use dujiang_store::Txn;
 use dujiang_types::Code;
 use jiff::Timestamp;
 
+use super::users::is_self_service;
 use crate::authn::credentials::active_session;
 use crate::authn::sessions::{self, Token};
 use crate::operations::{self, IssueToken};
@@ -46,7 +47,8 @@ pub(super) async fn list(
     Ok(axum::Json(AccessTokenList { items }))
 }
 
-/// Creates a token for the caller or for a service account. A service account's token needs four-eyes approval.
+/// Creates a token for the caller or for a service account. A service account's token needs four-eyes approval, unless a
+/// tenant's administrator creates it for a service account of the tenant.
 #[utoipa::path(post, path = "/v1/users/{name}/tokens", tag = "users", params(("name" = String, Path,)),
     request_body = AccessTokenRequest, responses((status = 201, body = AccessTokenResponse),
     (status = 202, body = AccessTokenResponse, description = "The token works once it is approved"),
@@ -128,8 +130,13 @@ async fn issue_or_submit(
     user: &User,
     params: &IssueToken,
 ) -> ApiResult<(Token, Option<String>)> {
-    let (txn, token) = params.plan(app, &caller.name, Timestamp::now()).await?;
-    if !user.service || works_alone(app, caller).await? {
+    let sign_in = active_session(caller).map(|active| active.session.sign_in);
+    let now = Timestamp::now();
+    let (txn, token) = params
+        .plan(app, &caller.name, now, sign_in.unwrap_or_default())
+        .await?;
+
+    if !user.service || is_self_service(caller, &params.user) || works_alone(app, caller).await? {
         app.commit(txn).await?;
         return Ok((token, None));
     }

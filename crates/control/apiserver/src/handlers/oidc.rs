@@ -1,11 +1,14 @@
 //! `/v1/session/oidc`: login through an OpenID Connect provider.
+//!
+//! The platform's provider signs in the platform's users. A tenant's provider signs in only that tenant's members: the
+//! name `li` from the provider of `emei` means the account `li@emei`.
 
-use axum::extract::{Extension, State};
+use axum::extract::{Extension, Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use dujiang_access::Action;
 use dujiang_access::api::Session;
 use dujiang_access::audit::AuthMethod;
+use dujiang_access::{Action, member};
 use dujiang_api::config::OidcConfig;
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::body::Json;
@@ -13,21 +16,33 @@ use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_service::http::ClientAddr;
 use dujiang_store::Txn;
-use dujiang_types::Code;
 use dujiang_types::ids::check_name;
-use jiff::Timestamp;
+use dujiang_types::{Code, tolerant};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use uuid::Uuid;
 
 use super::sessions::{Attempt, login_response};
-use crate::authn::oidc::{Error, OidcCallback, OidcIdentity, OidcRedirect};
+use crate::authn::oidc::{Error, OidcCallback, OidcIdentity, OidcRedirect, TENANTS};
+use crate::authn::sessions::SignIn;
 use crate::authn::{devices, sessions};
 use crate::state::App;
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ProviderQuery {
+    /// The tenant whose own provider is used, instead of the platform's provider.
+    tenant: Option<String>,
+}
+
 /// Starts an OIDC login and returns the authorization URL.
-#[utoipa::path(get, path = "/v1/session/oidc", tag = "users", responses(
+#[utoipa::path(get, path = "/v1/session/oidc", tag = "users", params(ProviderQuery), responses(
     (status = 200, body = OidcRedirect), (status = 404, description = "OIDC is not configured")))]
-pub(super) async fn start(State(app): State<App>) -> ApiResult<axum::Json<OidcRedirect>> {
-    let config = load_config(&app)?;
+pub(super) async fn start(
+    State(app): State<App>,
+    Query(query): Query<ProviderQuery>,
+) -> ApiResult<axum::Json<OidcRedirect>> {
+    let config = load_config(&app, query.tenant.as_deref()).await?;
     let redirect = app.oidc.redirect(&config).await;
     Ok(axum::Json(redirect.map_err(|error| unavailable(&error))?))
 }
@@ -42,7 +57,8 @@ pub(super) async fn complete(
     headers: HeaderMap,
     Json(request): Json<OidcCallback>,
 ) -> ApiResult<Response> {
-    let config = load_config(&app)?;
+    let tenant = request.tenant.as_deref();
+    let config = load_config(&app, tenant).await?;
     let store = app.audit_log.store();
     let known_device = devices::user_of(store, &app.trust.secret().active().value, &headers)
         .await?
@@ -58,7 +74,7 @@ pub(super) async fn complete(
     };
 
     attempt.check_lockout(&app, None).await?;
-    let identity = match app.oidc.exchange(&config, &request).await {
+    let mut identity = match app.oidc.exchange(&config, &request).await {
         Ok(identity) => identity,
         Err(error) if error.is_rejection() => {
             tracing::info!(%from, error = chain(&error), "OIDC login rejected");
@@ -71,8 +87,19 @@ pub(super) async fn complete(
         Err(error) => return Err(unavailable(&error)),
     };
 
+    // A name with the separator could be a member of another tenant.
+    let is_plain_name = check_name(&identity.name).is_ok();
+    if let Some(tenant) = tenant {
+        identity.name = member::user_name(tenant, &identity.name);
+    }
+
     attempt.name.clone_from(&identity.name);
-    let Some(user) = find_user(&app, &identity).await? else {
+    let user = if is_plain_name {
+        find_user(&app, &identity).await?
+    } else {
+        None
+    };
+    let Some(user) = user else {
         attempt.reject(&app, Code::NotAdmitted).await?;
         return Err(ApiError::new(
             Code::NotAdmitted,
@@ -83,15 +110,40 @@ pub(super) async fn complete(
         ));
     };
 
+    attempt.check_address(&app, &user.value).await?;
+    let cache = app.unguarded_snapshot();
+    if cache.settings().security.requires_second_factor() && !identity.has_second_factor {
+        attempt.reject(&app, Code::SecondFactorRequired).await?;
+        return Err(ApiError::new(
+            Code::SecondFactorRequired,
+            "the identity provider reports no second factor in the claim `amr`; use a second factor there",
+        ));
+    }
+
+    let sign_in = SignIn {
+        is_federated: true,
+        has_second_factor: identity.has_second_factor,
+    };
     let (txn, user) = bind_subject(user, identity)?;
-    let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
+    let (txn, active) = sessions::create(store, txn, &attempt.name, user, sign_in).await?;
     attempt.commit(&app, txn).await?;
     tracing::info!(user = attempt.name, %from, "OIDC login succeeded");
     login_response(&app, &active).await
 }
 
-fn load_config(app: &App) -> ApiResult<OidcConfig> {
-    let config = app.unguarded_snapshot().settings().oidc.clone();
+/// Returns the provider of `tenant`, or of the platform. A tenant that does not exist and a tenant without a provider
+/// give the same error.
+async fn load_config(app: &App, tenant: Option<&str>) -> ApiResult<OidcConfig> {
+    let config = match (tenant, app.kinds.get(TENANTS)) {
+        (None, _) => app.unguarded_snapshot().settings().oidc.clone(),
+        (Some(tenant), Some(kind)) if check_name(tenant).is_ok() => {
+            let document = app.document(kind, tenant).await?;
+            let live = document.filter(|document| document.metadata.deleted_at.is_none());
+            live.and_then(|document| tolerant::from_value(&document.spec["oidc"]).ok())
+        }
+        (Some(_), _) => None,
+    };
+
     config.ok_or_else(|| {
         ApiError::new(
             Code::NotFound,
@@ -111,10 +163,6 @@ fn unavailable(error: &Error) -> ApiError {
 /// Finds the platform user for an identity that the OIDC provider has confirmed. Returns `None` if no user has that
 /// name, or if the user is disabled, is a service account, or is bound to another OIDC subject.
 async fn find_user(app: &App, identity: &OidcIdentity) -> ApiResult<Option<Stored<User>>> {
-    if check_name(&identity.name).is_err() {
-        return Ok(None);
-    }
-
     let user = users::get(app.audit_log.store(), &identity.name).await?;
     Ok(user.filter(|Stored { value, .. }| {
         let is_same = value

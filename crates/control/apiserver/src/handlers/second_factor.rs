@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::sessions::{Attempt, no_session, require_login};
 use crate::authn::credentials::active_session;
-use crate::authn::factors;
+use crate::authn::{factors, sessions};
 use crate::state::App;
 
 /// A request to enroll a TOTP secret as the caller's second factor: the body of `POST /v1/session/second-factor`.
@@ -61,10 +61,10 @@ pub(super) async fn enroll(
     Extension(caller): Extension<Caller>,
     Json(request): Json<TotpEnrollment>,
 ) -> ApiResult<axum::Json<RecoveryCodes>> {
-    require_login(&app, &caller, Action::SecondFactorsChange).await?;
+    let active = require_login(&app, &caller, Action::SecondFactorsChange).await?;
     let attempt = Attempt {
         action: Action::SecondFactorsChange,
-        name: caller.name,
+        name: caller.name.clone(),
         from: caller.from,
         via: AuthMethod::Password,
         known_device: true,
@@ -87,6 +87,7 @@ pub(super) async fn enroll(
         )
     })?;
 
+    let txn = sessions::add_second_factor(app.audit_log.store(), txn, active).await?;
     attempt.commit(&app, txn).await?;
     Ok(axum::Json(RecoveryCodes { recovery_codes }))
 }

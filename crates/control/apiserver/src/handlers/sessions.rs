@@ -31,7 +31,8 @@ use crate::authn::credentials::active_session;
 use crate::authn::devices;
 use crate::authn::factors::{self, CodeCheck};
 use crate::authn::passwords::HashPermit;
-use crate::authn::sessions::{self, ActiveSession};
+use crate::authn::restrictions;
+use crate::authn::sessions::{self, ActiveSession, SignIn};
 use crate::state::App;
 
 /// How long login failures are stored after the last one.
@@ -92,11 +93,12 @@ pub(super) async fn login(
 
     let permit = app.hasher.acquire().await?;
     let user = attempt.check(&app, &permit, request.password).await?;
+    attempt.check_address(&app, &user.value).await?;
+    let sign_in = attempt.password_sign_in(&app).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
-    let now = Timestamp::now();
-    let audit_log = &app.audit_log;
-    let (txn, active) =
-        sessions::create(audit_log.store(), consumed, &attempt.name, user, now).await?;
+
+    let store = app.audit_log.store();
+    let (txn, active) = sessions::create(store, consumed, &attempt.name, user, sign_in).await?;
     let txn = txn.delete(users::failures_key(&attempt.name, known_device));
     attempt.commit(&app, txn).await?;
     tracing::info!(user = attempt.name, %from, "login succeeded");
@@ -171,10 +173,33 @@ pub(super) async fn change_password(
         value: user,
         revision,
     } = attempt.check(&app, &permit, request.old).await?;
+    let sign_in = attempt.password_sign_in(&app).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
+
+    let remembered = app
+        .unguarded_snapshot()
+        .settings()
+        .security
+        .remembered_passwords();
+    let mut previous_passwords = user.recent_passwords(remembered);
+    for hash in previous_passwords
+        .iter()
+        .filter(|hash| **hash != user.password)
+    {
+        if permit
+            .verify(request.new.clone(), Some(hash.clone()))
+            .await?
+        {
+            return Err(weak(password::PasswordError::Reused));
+        }
+    }
+    previous_passwords.truncate(remembered - 1);
+
     let password = permit.hash(request.new).await?;
     let user = User {
         password,
+        password_changed_at: Some(app.now()),
+        previous_passwords,
         must_change: false,
         activated: true,
         generation: Uuid::new_v4(),
@@ -194,7 +219,7 @@ pub(super) async fn change_password(
     };
 
     let store = app.audit_log.store();
-    let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
+    let (txn, active) = sessions::create(store, txn, &attempt.name, user, sign_in).await?;
     attempt.commit(&app, txn).await?;
     login_response(&app, &active).await
 }
@@ -309,6 +334,24 @@ impl Attempt {
             Code::SessionLocked,
             format!("try again in {seconds} s"),
         ))
+    }
+
+    /// Fails, and audits the refusal, if the user may not work from the client's address.
+    pub(super) async fn check_address(&self, app: &App, user: &User) -> ApiResult<()> {
+        let result = restrictions::check_address(app, &user.roles, self.from);
+        if result.is_err() {
+            self.reject(app, Code::Forbidden).await?;
+        }
+        result
+    }
+
+    /// Describes a sign-in with a password. Call this before [`Self::consume_code`], which then demands a code if this
+    /// has found a second factor.
+    async fn password_sign_in(&self, app: &App) -> ApiResult<SignIn> {
+        Ok(SignIn {
+            is_federated: false,
+            has_second_factor: factors::exists(app.audit_log.store(), &self.name).await?,
+        })
     }
 
     /// Verifies a TOTP or recovery code, and returns the transaction that marks the code as used. A wrong code counts
@@ -505,7 +548,10 @@ async fn session(
             .map(|active| sessions::csrf(&active.token))
             .unwrap_or_default(),
         expires_at: active.map(|active| active.session.expires_at),
-        must_change_password: active.is_some_and(|active| active.user.value.must_change),
+        must_change_password: active
+            .is_some_and(|active| restrictions::must_change_password(app, active)),
+        must_enroll_second_factor: active
+            .is_some_and(|active| restrictions::must_enroll(app, active)),
         second_factor,
         allowed_actions: allowed
             .into_iter()

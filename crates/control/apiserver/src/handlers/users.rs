@@ -97,12 +97,6 @@ pub(super) async fn put(
         ));
     }
 
-    if service && member::tenant_of(&name).is_some() {
-        return Err(ApiError::invalid(
-            "service: a member cannot be a service account; use a member's access token",
-        ));
-    }
-
     if service && roles.iter().any(|grant| grant.role == Role::Approver) {
         return Err(ApiError::invalid(
             "roles: a service account cannot be an approver",
@@ -242,7 +236,7 @@ async fn apply_or_submit(
 /// A caller with any role beyond the member roles does need approval, because an approver could otherwise create the
 /// requester of a change. The roles of the caller's account count, not the roles of the token in use. A service account
 /// never qualifies, because an administrator holds its token.
-fn is_self_service(caller: &Caller, name: &str) -> bool {
+pub(super) fn is_self_service(caller: &Caller, name: &str) -> bool {
     let Some(active) = active_session(caller) else {
         return false;
     };

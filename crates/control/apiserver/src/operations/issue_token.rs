@@ -21,7 +21,7 @@ use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 
 use super::submission::outdated;
-use crate::authn::sessions::{self, Creator, Scope, Token};
+use crate::authn::sessions::{self, Creator, Scope, SignIn, Token};
 use crate::user_changes::require_user;
 
 /// The maximum number of valid API tokens that one user may have.
@@ -51,6 +51,7 @@ impl IssueToken {
         cluster: &Cluster,
         created_by: &str,
         created_at: Timestamp,
+        sign_in: SignIn,
     ) -> ApiResult<(Txn, Token)> {
         let store = &**cluster.store();
         let name = &self.user;
@@ -75,7 +76,15 @@ impl IssueToken {
             creator: user.service.then_some(creator),
         };
 
-        Ok(sessions::issue(store, name, &user, scope, &self.digest, self.expires_at).await?)
+        Ok(sessions::issue(
+            store,
+            name,
+            &user,
+            (scope, sign_in),
+            &self.digest,
+            self.expires_at,
+        )
+        .await?)
     }
 }
 
@@ -122,7 +131,9 @@ impl Workflow for IssueTokenWorkflow {
         }
 
         let requester = &operation.spec.requested_by;
-        let (txn, _) = params.plan(cluster, requester, requested_at).await?;
+        let (txn, _) = params
+            .plan(cluster, requester, requested_at, SignIn::default())
+            .await?;
         ctx.txn = txn;
 
         Ok(Progress::Done)

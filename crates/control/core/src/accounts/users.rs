@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dujiang_access::Grant;
 use dujiang_access::lockout::LoginFailures;
 use dujiang_store::{Result, Store};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -36,6 +36,12 @@ pub struct User {
     pub service: bool,
     /// The password's hash with its parameters; empty if there is none.
     pub password: String,
+    /// When the user last chose a password; `None` if that was never, or before version 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_changed_at: Option<Timestamp>,
+    /// The hashes of earlier passwords, newest first. They are kept only while `security.password_history` asks for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub previous_passwords: Vec<String>,
     /// Whether the password is a one-time password, which the user must replace after signing in.
     pub must_change: bool,
     /// Whether the user has ever set a password or signed in through OIDC.
@@ -65,8 +71,24 @@ impl User {
     /// Whether this account belongs to a person who has set a password or signed in through OIDC. Only such accounts
     /// count when the platform decides whether an approver exists. Disabled and reset users still count, so that
     /// neither action turns off four-eyes approval.
-    pub(crate) fn is_activated(&self) -> bool {
+    pub fn is_activated(&self) -> bool {
         !self.service && (self.activated || !self.must_change)
+    }
+
+    /// Whether the user has a password that is older than `max_age`. A password of unknown age is as old as the account.
+    pub fn has_expired_password(&self, max_age: SignedDuration, now: Timestamp) -> bool {
+        let changed_at = self.password_changed_at.unwrap_or(self.created_at);
+        !self.password.is_empty() && now.duration_since(changed_at) > max_age
+    }
+
+    /// Returns the hashes that `previous_passwords` must hold once the current password is replaced: at most `count`,
+    /// beginning with the current password, unless that is a one-time password.
+    pub fn recent_passwords(&self, count: usize) -> Vec<String> {
+        let is_chosen = !self.must_change && !self.password.is_empty();
+        let current = is_chosen.then_some(&self.password);
+        let recent = current.into_iter().chain(&self.previous_passwords);
+
+        recent.take(count).cloned().collect()
     }
 }
 

@@ -7,6 +7,7 @@ use dujiang_api::operation::{
     RestartPrimary, SuspendSync,
 };
 use dujiang_api::report::CutoverStats;
+use dujiang_api::security::{AssessSecurity, SecurityProfile};
 use dujiang_control_core::cluster::transitions::Transition;
 use dujiang_evidence::{
     FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,
@@ -37,17 +38,31 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
 
     // An outage starts at the home's last report, not when the controller detects the outage.
     let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
-    let outcome = match operation.status.state {
+    let mut outcome = match operation.status.state {
         OperationState::Succeeded => Outcome::Succeeded,
         OperationState::Rejected => Outcome::Rejected,
         OperationState::Cancelled => Outcome::Cancelled,
         _ => Outcome::Failed,
     };
-    let conclusion = events
+    let mut conclusion = events
         .last()
         .map_or_else(String::new, |event| event.reason.clone());
     let has_event = |name: &str| events.iter().any(|event| event.name == name);
     let rules = rules(kind, events);
+
+    // An assessment that has run to its end has succeeded as an operation, whatever it has found.
+    if operation.spec.is::<AssessSecurity>() && outcome == Outcome::Succeeded {
+        let count = |holds| rules.iter().filter(|rule| rule.holds == holds).count();
+        let observed = count(Some(true));
+        let failed = count(Some(false));
+        let skipped = count(None);
+        conclusion =
+            format!("{observed} controls observed, {failed} failed, {skipped} not examined");
+        if observed < rules.len() {
+            outcome = Outcome::Failed;
+        }
+    }
+
     let mut remarks = remarks(kind, outcome, has_event("forced"), &rules, &observed);
 
     if has_event("suspended") {
@@ -114,6 +129,11 @@ fn describe(spec: &OperationSpec) -> (Kind, String) {
     } else if let Some(SuspendSync { unit }) = spec.parse() {
         let subject = format!("suspension of synchronous replication for {unit}");
         (Kind::Failover, subject)
+    } else if let Some(AssessSecurity { profile }) = spec.parse() {
+        let subject = match profile {
+            SecurityProfile::Mlps3 => "assessment of the controls of MLPS level 3",
+        };
+        (Kind::Operation, subject.to_owned())
     } else {
         let subject = format!("{} of {}", spec.kind, spec.target.name);
         (Kind::Operation, subject)

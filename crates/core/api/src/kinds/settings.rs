@@ -1,16 +1,13 @@
 //! The `Settings` kind: a singleton that cannot be deleted, and the validation of its fields.
 
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use dujiang_types::FieldErrors;
-use dujiang_types::auth::is_loopback_url;
 use dujiang_types::error::{Code, Problem};
-use dujiang_types::validation::check_url;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::config::{OidcConfig, Settings, SettingsSpec, SettingsStatus};
+use crate::config::{Settings, SettingsSpec, SettingsStatus, validate_path};
 use crate::{AccessClass, Kind, ResourceSet};
 
 /// The allowed lifetimes of certificates, in seconds. The minimum leaves time for a renewal. The maximum is short,
@@ -53,6 +50,7 @@ impl Kind for SettingsSpec {
         "outbound_networks",
         "oidc",
         "proxies",
+        "security",
         "console",
         "certificates",
     ];
@@ -95,8 +93,9 @@ impl Kind for SettingsSpec {
         validate_time_zone(spec.time_zone.as_deref(), errors);
         validate_listeners(spec, errors);
         spec.proxies.validate(errors);
+        spec.security.validate(errors);
         if let Some(oidc) = &spec.oidc {
-            validate_oidc(oidc, errors);
+            oidc.validate(errors);
         }
 
         errors.require(
@@ -159,37 +158,5 @@ fn validate_listeners(spec: &SettingsSpec, errors: &mut FieldErrors) {
         sm_certificate.is_none() || spec.console.tls.is_some(),
         "spec.console.sm_certificate",
         "applies only with `console.tls`; set that field too",
-    );
-}
-
-fn validate_oidc(oidc: &OidcConfig, errors: &mut FieldErrors) {
-    if oidc.issuer.starts_with("https://") {
-        errors.check("spec.oidc.issuer", check_url(&oidc.issuer));
-        errors.require(
-            oidc.ca_file.is_some(),
-            "spec.oidc.ca_file",
-            "is required to verify the provider's TLS certificate",
-        );
-    } else if !is_loopback_url(&oidc.issuer) {
-        errors.add(
-            "spec.oidc.issuer",
-            format!("{:?} must start with https://", oidc.issuer),
-        );
-    }
-
-    errors.check("spec.oidc.console_url", check_url(&oidc.console_url));
-    validate_path("spec.oidc.ca_file", oidc.ca_file.as_deref(), errors);
-    validate_path(
-        "spec.oidc.client_secret_file",
-        oidc.client_secret_file.as_deref(),
-        errors,
-    );
-}
-
-fn validate_path(field: &str, path: Option<&Path>, errors: &mut FieldErrors) {
-    errors.require(
-        path.is_none_or(Path::is_absolute),
-        field,
-        "must be an absolute path",
     );
 }

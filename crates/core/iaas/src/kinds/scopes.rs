@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::config::OidcConfig;
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
@@ -48,6 +49,9 @@ pub struct TenantSpec {
     /// `SCOPE/NAME`, or only the name in the built-in environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<String, u8>,
+    /// The tenant's own OpenID Connect provider, through which its members sign in to the console.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<OidcConfig>,
 }
 
 impl Kind for TenantSpec {
@@ -64,6 +68,8 @@ impl Kind for TenantSpec {
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    // The provider can sign in as any member, and the field names files of the control hosts.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["oidc"];
     const HOLDS_DATA: bool = true;
     const CASCADES: bool = true;
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.display")];
@@ -85,6 +91,10 @@ impl Kind for TenantSpec {
             "spec.budget",
             "must be positive",
         );
+
+        if let Some(oidc) = &new.spec.oidc {
+            oidc.validate(errors);
+        }
 
         for (application, percent) in &new.spec.shares {
             let field = format!("spec.shares.{application}");

@@ -1,13 +1,23 @@
 //! `dujiang doctor`: examines a machine before its installation, or a whole platform after it.
 
+use std::time::{Duration, Instant};
+
 use dujiang_api::diagnosis::{Finding, Outcome};
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::security::{AssessSecurity, SecurityProfile};
+use dujiang_client::Client;
 use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, FollowOptions};
 use dujiang_commands::output::{self, Format};
 use dujiang_commands::table::{Cell, Table, Tone};
 use dujiang_local::data_dir::{is_installed_host, is_local_platform};
 use dujiang_types::Failure;
+use serde_json::json;
 
 use crate::diagnosis::{GATEWAY_PORT, examine_machine, examine_platform};
+
+const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(330);
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Check this machine before installation, or the platform after it
 #[derive(Debug, clap::Args)]
@@ -17,11 +27,15 @@ nothing. The exit code is 1 if a check has failed or could not run; warnings do 
 
 Examples:
   dujiang doctor
-  dujiang doctor --local --gateway-port 443")]
+  dujiang doctor --local --gateway-port 443
+  dujiang doctor --profile mlps3")]
 pub struct Args {
     /// Examine only this machine, without a control plane
     #[arg(long)]
     local: bool,
+    /// Instead examine the security controls of this profile, and have the findings signed as evidence: mlps3
+    #[arg(long, value_parser = parse_profile, conflicts_with = "local")]
+    profile: Option<SecurityProfile>,
     /// The port that must be free for the gateway of a new host
     #[arg(long, value_name = "PORT", default_value_t = GATEWAY_PORT)]
     gateway_port: u16,
@@ -33,6 +47,10 @@ pub struct Args {
 /// Checks the selected platform, or this machine if there is no platform, and prints the findings. Exits with 1 if a
 /// check failed or could not run.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    if let Some(profile) = args.profile {
+        return assess(profile, args.output, context);
+    }
+
     let data = context.data();
     let is_platform =
         !args.local && (context.is_remote()? || is_installed_host(data) || is_local_platform(data));
@@ -50,21 +68,81 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     findings.sort_by_key(|finding| (finding.outcome, finding.host.clone()));
     match args.output {
         Format::Json => output::json(&findings)?,
-        Format::Table if is_platform => print("platform", &findings)?,
-        Format::Table => print("this machine", &findings)?,
+        Format::Table if is_platform => print("platform", "passed", &findings)?,
+        Format::Table => print("this machine", "passed", &findings)?,
     }
 
+    exit_status(&findings)
+}
+
+fn exit_status(findings: &[Finding]) -> Result<(), Failure> {
     if findings.iter().any(|finding| finding.outcome.is_failure()) {
         return Err(Failure::silent(1));
     }
     Ok(())
 }
 
-fn print(subject: &str, findings: &[Finding]) -> Result<(), Failure> {
+fn parse_profile(text: &str) -> serde_json::Result<SecurityProfile> {
+    serde_json::from_value(text.into())
+}
+
+/// Has the control plane examine the controls of a security profile, and prints the findings and the name of their evidence.
+fn assess(profile: SecurityProfile, format: Format, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?.unscoped();
+    let spec = OperationSpec::new(&AssessSecurity { profile });
+    // In this format, following an operation prints no events.
+    let quietly = FollowOptions {
+        output: Format::Json,
+        timeout: ASSESSMENT_TIMEOUT,
+    };
+
+    let operation = context.block_on(async {
+        let requested: Operation = client.post("/v1/operations", &spec).await?;
+        let finished = operations::wait(&client, requested, &quietly).await?;
+        operations::outcome(&finished)?;
+        wait_for_evidence(&client, finished.name()).await?;
+        Ok(finished)
+    })?;
+
+    let name = operation.name();
+    let findings: Vec<Finding> =
+        serde_json::from_value(operation.status.result.clone().unwrap_or_default())
+            .map_err(|error| Failure::because("cannot decode the operation's result", &error))?;
+    if format == Format::Json {
+        output::json(&json!({"evidence": name, "findings": findings}))?;
+    } else {
+        print("platform", "observed", &findings)?;
+        output::line(format_args!(
+            "signed evidence: dujiang evidence show {name}"
+        ))?;
+    }
+
+    exit_status(&findings)
+}
+
+/// Waits until the leader has signed the report of a finished operation.
+async fn wait_for_evidence(client: &Client, name: &str) -> Result<(), Failure> {
+    let path = format!("/v1/evidence/{name}");
+    let started = Instant::now();
+
+    while client.get_opt::<serde_json::Value>(&path).await?.is_none() {
+        if started.elapsed() > EVIDENCE_TIMEOUT {
+            return Err(
+                Failure::failed(format!("the report of {name} was not signed"))
+                    .hint("read the error of the evidence recorder in `dujiang controllers`"),
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
+}
+
+/// Prints the findings as a table. `passed` is the word for a check that has found no problem.
+fn print(subject: &str, passed: &str, findings: &[Finding]) -> Result<(), Failure> {
     let mut table = Table::new(&["RESULT", "SUBJECT", "CHECK", "DETAIL"]);
     for finding in findings {
         let result = match finding.outcome {
-            Outcome::Passed => Cell::new("passed", Tone::Good),
+            Outcome::Passed => Cell::new(passed, Tone::Good),
             Outcome::Warning => Cell::new("warning", Tone::Warning),
             Outcome::NotExamined => Cell::new("not examined", Tone::Bad),
             Outcome::Failed => Cell::new("failed", Tone::Bad),
@@ -94,7 +172,7 @@ fn print(subject: &str, findings: &[Finding]) -> Result<(), Failure> {
             .count()
     };
     output::line(format_args!(
-        "\n{subject}: {} passed, {} with a warning, {} not examined, {} failed",
+        "\n{subject}: {} {passed}, {} with a warning, {} not examined, {} failed",
         count(Outcome::Passed),
         count(Outcome::Warning),
         count(Outcome::NotExamined),

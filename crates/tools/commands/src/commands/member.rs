@@ -41,6 +41,9 @@ enum Command {
         /// Display name
         #[arg(long, default_value = "")]
         display: String,
+        /// Make it a service account, which has no password; `dujiang user token create NAME@TENANT` creates its tokens
+        #[arg(long)]
+        service: bool,
     },
     /// Replace a member's roles
     #[command(after_help = "Example:\n  dujiang member roles li --role tenant-admin@emei/loans")]
@@ -110,12 +113,16 @@ async fn execute(command: &Command, client: &Client, format: Format) -> Result<(
 
     match command {
         Command::List => members.list(format).await,
-        Command::Add { roles, display } => {
+        Command::Add {
+            roles,
+            display,
+            service,
+        } => {
             let request = UserRequest {
                 display: display.clone(),
                 roles: roles.grants_in(scope),
                 disabled: false,
-                service: false,
+                service: *service,
             };
             members
                 .create(roles.target.name_in(tenant), &request, format)
