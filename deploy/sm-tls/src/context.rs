@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use variant_ssl::error::ErrorStack;
-use variant_ssl::pkey::{PKey, Private};
+use variant_ssl::pkey::{KeyType, PKey, Private};
 use variant_ssl::ssl::{SslContext, SslMethod};
 use variant_ssl::x509::X509;
 
@@ -40,16 +40,15 @@ pub(crate) fn load(file: &Path) -> Result<SslContext, Error> {
 
     let mut pairs = Vec::new();
     for key in private_keys(&text.replace('\r', ""))? {
-        if !key.is_a(c"SM2") {
-            return Err(Error::NotSm2(file.to_owned()));
-        }
-
         let has_key = |certificate: &X509| {
             let public = certificate.public_key();
             public.is_ok_and(|public| public.public_eq(&key))
         };
         let position = certificates.iter().position(has_key);
         let position = position.ok_or_else(|| Error::NoCertificate(file.to_owned()))?;
+        if key.is_a(KeyType::EC) || key.is_a(KeyType::RSA) || key.is_a(KeyType::ED25519) {
+            return Err(Error::NotSm2(file.to_owned()));
+        }
         pairs.push((certificates.remove(position), key));
     }
 
