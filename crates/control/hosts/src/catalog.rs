@@ -121,6 +121,7 @@ impl Catalog {
             key_stamps: KeyName::ALL
                 .map(|name| (name, self.keys.stamp(name)))
                 .into(),
+            recovery_keys: self.keys.recovery_keys(),
             is_production,
             timing: cache.timing(),
             database_extensions: zone_extensions::by_zone(cache),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dujiang_control_core::Cluster;
+use dujiang_pki::Recipient;
 use dujiang_pki::{ApplicationKeys, KeyStore, Keyring, RootKeys};
 use dujiang_types::keys::KeyName;
 use dujiang_types::versioned_secret::VersionedSecret;
@@ -47,6 +48,14 @@ impl KeySnapshot {
 
     pub(crate) fn stamp(&self, name: KeyName) -> String {
         self.0.stamp(name)
+    }
+
+    /// The public parts of the trusted versions of the recovery key.
+    pub(crate) fn recovery_keys(&self) -> Vec<Recipient> {
+        let versions = self.0.trusted(KeyName::Recovery);
+        versions
+            .map(|version| Recipient(version.public.clone()))
+            .collect()
     }
 
     /// Returns the keyring that derives the passwords of databases and the passphrases of their backups.

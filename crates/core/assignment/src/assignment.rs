@@ -12,7 +12,7 @@ use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_types::keys::KeyName;
+use dujiang_types::keys::{KeyName, Recipient};
 use dujiang_types::{AppId, DcId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,8 @@ pub struct PlatformSummary {
     /// For each root key, a digest of which versions are active and trusted. A host reports the same digest once the
     /// host has those versions.
     pub key_stamps: BTreeMap<KeyName, String>,
+    /// The public parts of the trusted recovery keys, for which an encrypted host keeps a copy of its disk key.
+    pub recovery_keys: Vec<Recipient>,
     /// The optional PostgreSQL extensions that each zone allows, by the zone's name.
     pub database_extensions: BTreeMap<String, BTreeSet<String>>,
 }

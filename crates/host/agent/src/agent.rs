@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::unit::Unit;
 use dujiang_client::{Client, Method};
 use dujiang_pki::{AllowedPeers, Keyring, Role};
-use dujiang_postgres::{Installation, ListenMode, Settings, Tuning, exchange};
+use dujiang_postgres::{Installation, ListenMode, PostgresError, Settings, Tuning, exchange};
 use dujiang_service::sandbox::Budget;
 use dujiang_service::{lease_thread, lock};
 use dujiang_types::UnitId;
@@ -33,8 +34,8 @@ use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
 use crate::{
-    cache_file, commands, executor, faults, host_key, host_stats, jwks, outages, purge, reserve,
-    server, trust,
+    cache_file, commands, encryption, executor, faults, host_key, host_stats, jwks, outages, purge,
+    reserve, server, trust,
 };
 
 /// Time for all replicas to stop when the host shuts down.
@@ -102,6 +103,10 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     background.spawn(host_key::run(shared.clone(), resources.clone()));
     background.spawn(trust::observe(shared.clone(), resources.clone()));
     background.spawn(purge::run(shared.clone(), resources.clone()));
+    background.spawn(encryption::follow_recovery_keys(
+        options.dir(),
+        resources.clone(),
+    ));
     background.spawn(commands::stop_all(&options));
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
 
@@ -389,14 +394,28 @@ impl Agent {
         } else {
             None
         };
-        let mut installed = Ok(());
-        if let Some(pending) = pending {
+        let data = &self.shared.options.data;
+        let prepare = |dir: &Path| {
+            let prepared = encryption::prepare(data, dir);
+            prepared.map_err(|error| PostgresError::State(error.to_string()))
+        };
+
+        let mut installed = prepare(&settings.dir);
+        if let Some(pending) = pending
+            && installed.is_ok()
+        {
             if self.tasks.contains_key(&pending.peer)
                 && exchange::needs_swap(&settings.dir, pending)
             {
                 return;
             }
-            installed = exchange::install(&settings, status, pending).await;
+            // A swap moves the peer's directory into place, and creates that directory if it is missing.
+            if exchange::needs_swap(&settings.dir, pending) {
+                installed = prepare(&settings.dir.with_file_name(pending.peer.as_str()));
+            }
+            if installed.is_ok() {
+                installed = exchange::install(&settings, status, pending).await;
+            }
         }
 
         let failure = installed

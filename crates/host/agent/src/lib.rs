@@ -14,6 +14,7 @@ pub mod diagnosis;
 mod discovery;
 mod download;
 mod dumps;
+pub mod encryption;
 mod endpoint;
 mod error;
 mod etcd_admin;

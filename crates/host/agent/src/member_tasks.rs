@@ -61,6 +61,7 @@ impl LocalMember<'_> {
             }
             MemberAction::Import { sha256, .. } => {
                 let parent = self.shared.options.member_volumes_dir(&self.request.uid);
+                crate::encryption::prepare(&self.shared.options.data, &parent)?;
                 let spool = dumps::receive(self.shared, &parent, sha256, task).await?;
                 let dump = tokio::fs::File::open(spool.file()).await?;
                 self.feed(DataScript::Import, dump, async { Ok(()) })

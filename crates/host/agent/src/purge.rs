@@ -1,7 +1,8 @@
 //! Erases the files of purged units, durable caches and members, and the logs of applications that have left the host.
 //!
 //! Data is erased only if the control plane has a tombstone for it. A unit that is merely absent from the assignment
-//! may be missing from a restored store, so its files are kept and reported.
+//! may be missing from a restored store, so its files are kept and reported. On an encrypted host, erasing a
+//! directory also destroys its key.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::cache::ResourceCache;
+use crate::encryption;
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -52,6 +54,7 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
                 .map(|kept| *lock(&reporter.unassigned_units) = kept)
                 .and(erase_by_uid(&caches, tombstones, DurableCacheSpec::key))
                 .and(erase_by_uid(&members, tombstones, member_set::volumes_dir))
+                .and(encryption::finish_erasures(&dir))
                 .and(erase_logs(&dir, LOG_RETENTION, |application| {
                     let assigned = current.applications.get(application);
                     current.platform.is_incomplete
@@ -83,7 +86,7 @@ fn erase(
 
         let tombstone = TombstoneSpec::name_for(&UnitSpec::key(unit.as_str()));
         if tombstones.contains(&tombstone) {
-            files::remove_dir(&entry.path())?;
+            encryption::erase(files::parent(root), &entry.path())?;
             tracing::info!(%unit, "erased the files of a purged unit");
         } else {
             kept.push(unit);
@@ -106,7 +109,7 @@ fn erase_by_uid(
         let key = key_of(&entry.file_name().to_string_lossy());
 
         if tombstones.contains(&TombstoneSpec::name_for(&key)) {
-            files::remove_dir(&entry.path())?;
+            encryption::erase(files::parent(root), &entry.path())?;
             tracing::info!(key, "erased the files of a purged application");
         }
     }

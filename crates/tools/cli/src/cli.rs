@@ -100,6 +100,7 @@ register! {
     "Installation" {
         Init => init,
         Join => join,
+        Disk => disk,
         Host => host,
         Token => token,
         Platform => platform,

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
+use dujiang_api::diagnosis::{Check, ENCRYPTION, Finding, HostDiagnosis};
 use dujiang_pki::{Bundle, recovery_key_file};
 use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{disk, ports, system};
+use super::{disk, ports, protection, system};
 use crate::cache::ResourceCache;
 use crate::shared::Shared;
 
@@ -75,6 +75,26 @@ pub(crate) async fn examine_host(shared: &Shared, resources: &ResourceCache) -> 
     ));
     checks.push(Box::pin(ports::check_reachable(ports::peers(resources))));
 
+    if let Some(dc) = resources.data_centers.get(&host.spec.dc) {
+        let gateway = &dc.spec.gateway;
+        let dmz = host.spec.dmz_gateway(gateway);
+        let of_dmz = dmz.and_then(|dmz| dmz.sm_certificate.clone());
+        let files: Vec<String> = gateway
+            .sm_certificate
+            .iter()
+            .cloned()
+            .chain(of_dmz)
+            .collect();
+        if !files.is_empty() {
+            let examine = move || protection::check_sm_tls(&files);
+            checks.push(blocking(protection::SM_TLS, Box::new(examine)));
+        }
+
+        if let Some(address) = host.spec.ipv6_address {
+            checks.push(Box::pin(ports::check_ipv6((address, gateway.port).into())));
+        }
+    }
+
     // All hosts on loopback addresses share one clock.
     if !host.spec.address.is_loopback() {
         checks.push(bounded(system::CLOCK, Box::pin(system::check_clock())));
@@ -131,6 +151,7 @@ fn disk_checks(data: &Path) -> Vec<BoxFuture<'static, Finding>> {
     vec![
         start(disk::SPACE, disk::check_space),
         start(disk::LATENCY, disk::check_latency),
+        start(ENCRYPTION, protection::check_encryption),
     ]
 }
 

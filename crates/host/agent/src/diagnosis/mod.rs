@@ -3,6 +3,7 @@
 mod disk;
 mod examination;
 mod ports;
+mod protection;
 mod system;
 
 pub(crate) use examination::examine_host;

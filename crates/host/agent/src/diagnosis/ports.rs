@@ -48,6 +48,18 @@ pub(super) fn check_free(gateway_port: u16) -> Finding {
     }
 }
 
+/// Checks that the gateway accepts connections on the host's IPv6 address.
+pub(super) async fn check_ipv6(gateway: SocketAddr) -> Finding {
+    let check = Check("ipv6");
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await {
+        Ok(Ok(_)) => check.passed(format!("the gateway listens on {gateway}")),
+        _ => check.failed(
+            format!("the gateway does not answer on {gateway}"),
+            "configure this address on the host, or correct `ipv6_address`",
+        ),
+    }
+}
+
 /// A listener that this host must be able to reach.
 pub(super) struct Peer {
     description: String,

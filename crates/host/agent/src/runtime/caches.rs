@@ -228,6 +228,11 @@ impl LocalCache {
                 .options
                 .durable_caches_dir()
                 .join(&application.metadata.uid);
+            if let Err(error) = crate::encryption::prepare(&view.options.data, &dir) {
+                tracing::error!(application = %id, %error, "cannot encrypt the directory of a cache");
+                return None;
+            }
+
             (durable_config(address, host, &local_key), dir, None)
         } else {
             let units = view.resources.units.iter().filter(|(_, unit)| {

@@ -182,8 +182,12 @@ impl Attachment {
                 .index_on(&view.options.host)
                 .ok_or((Dependency::Volume, None))?;
 
+            let volumes = view.options.member_volumes_dir(&routes.uid);
+            crate::encryption::prepare(&view.options.data, &volumes)
+                .map_err(|error| (Dependency::Volume, Some(error.to_string())))?;
+
             attachment.member_revision = Some(workload.set.revision);
-            attachment.add_flag("member-dir", &view.options.member_volumes_dir(&routes.uid));
+            attachment.add_flag("member-dir", &volumes);
             attachment
                 .flags
                 .push(format!("--member-volume={}", routes.members[index].volume));

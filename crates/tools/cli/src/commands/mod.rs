@@ -6,6 +6,7 @@ pub mod bucket_archive;
 pub mod control;
 pub mod db;
 pub mod diff;
+pub mod disk;
 pub mod doctor;
 pub mod down;
 pub mod gateway;
