@@ -1,5 +1,5 @@
 //! Starts, adopts and stops a process. Each has its own process group and an on-disk record, and is watched
-//! through a pidfd, which also works for processes that are not children.
+//! through a pidfd, which also works for processes that are not children. Before Linux 5.10, `/proc` is polled instead.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -36,6 +36,8 @@ pub(crate) const ISOLATION_EXTENSION: &str = "isolation";
 pub(crate) const WRITTEN_EXTENSION: &str = "written";
 /// How long to wait for a process to exit after `SIGKILL`. Only a process in uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a process is checked on a kernel without pidfds, and thus how late its exit can be noticed there.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// CPU priority, as an increment to the parent's nice value.
 ///
@@ -303,6 +305,14 @@ impl Process {
                     signal: None,
                 }));
             }
+            // Linux has the call since 5.3, and the flag since 5.10.
+            Err(RustixErrno::NOSYS | RustixErrno::INVAL) => {
+                let start_ticks = record.start_ticks;
+                tokio::spawn(async move {
+                    let exit = poll_until_exit(pid, start_ticks).await;
+                    sender.send_replace(Some(exit));
+                });
+            }
             Err(error) => return Err(error.into()),
         }
 
@@ -391,6 +401,46 @@ impl Process {
             Ok(()) | Err(Errno::ESRCH | Errno::EPERM) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Waits for a process to exit without a pidfd. `start_ticks` tells the process from a later process with the same ID.
+async fn poll_until_exit(pid: rustix::process::Pid, start_ticks: u64) -> Exit {
+    let unknown = Exit {
+        status: None,
+        signal: None,
+    };
+
+    loop {
+        let stat = proc::stat(pid.as_raw_pid());
+        match stat {
+            Ok(stat) if stat.start_ticks != start_ticks => return unknown,
+            Ok(stat) if !stat.is_alive() => {
+                // A zombie keeps its ID until it is reaped, so this call cannot reach another process.
+                match waitid(
+                    WaitId::Pid(pid),
+                    WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+                ) {
+                    Ok(Some(status)) => {
+                        return Exit {
+                            status: status.exit_status(),
+                            signal: status.terminating_signal(),
+                        };
+                    }
+                    // The main thread has exited before the other threads.
+                    Ok(None) => {}
+                    // Only the parent can read the exit status.
+                    Err(_) => return unknown,
+                }
+            }
+            // Reading `/proc` also fails for a lack of descriptors, which must not pass for an exit.
+            Err(_) if rustix::process::test_kill_process(pid) == Err(RustixErrno::SRCH) => {
+                return unknown;
+            }
+            _ => {}
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

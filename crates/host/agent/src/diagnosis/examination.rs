@@ -37,6 +37,7 @@ pub async fn examine_machine(data: &Path, gateway_port: Option<u16>) -> Vec<Find
 
     let ((_, mut findings), others) = tokio::join!(examine_postgres(data), join_all(checks));
     findings.extend(others);
+    findings.push(system::check_kernel());
     findings.push(system::check_programs(
         &[system::STORE_PROGRAMS, system::WORKLOAD_PROGRAMS].concat(),
     ));
@@ -118,6 +119,7 @@ pub(crate) async fn examine_host(shared: &Shared, resources: &ResourceCache) -> 
         tokio::join!(examine_postgres(data), join_all(checks))
     };
     findings.extend(others);
+    findings.push(system::check_kernel());
     findings.push(system::check_programs(&programs));
 
     let recovery_key = recovery_key_file(data);

@@ -16,6 +16,7 @@ pub(super) const CLOCK: Check = Check("clock-sync");
 pub(super) const ISOLATION: Check = Check("isolation");
 pub(super) const POSTGRESQL: Check = Check("postgresql");
 const PGBACKREST: Check = Check("pgbackrest");
+const KERNEL: Check = Check("kernel");
 const PROGRAMS: Check = Check("programs");
 
 /// The programs that a control host or a witness needs, as pairs of program name and Debian package.
@@ -47,6 +48,41 @@ pub(super) async fn check_clock() -> Finding {
             format!("cannot run timedatectl: {error}"),
             "run the host under systemd, with the package dbus",
         ),
+    }
+}
+
+/// Checks the version of the running kernel, and names what an older kernel lacks.
+pub(super) fn check_kernel() -> Finding {
+    match std::fs::read_to_string("/proc/sys/kernel/osrelease") {
+        Ok(release) => assess_kernel(release.trim()),
+        Err(error) => KERNEL.not_examined(error, "mount /proc"),
+    }
+}
+
+/// `release` is the output of `uname -r`, such as `4.19.90-52.22.v2207.ky10.aarch64`.
+fn assess_kernel(release: &str) -> Finding {
+    const REMEDY: &str = "use Linux 5.10 or later";
+
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit());
+    let mut next = || numbers.next().and_then(|number| number.parse::<u32>().ok());
+    let Some(version) = next().zip(next()) else {
+        return KERNEL.not_examined(format!("{release:?} is not a version"), REMEDY);
+    };
+
+    if version < (4, 19) {
+        KERNEL.failed(format!("Linux {release} is older than 4.19"), REMEDY)
+    } else if version < (5, 4) {
+        let detail = format!(
+            "Linux {release} lacks version 2 of fscrypt, so `dujiang disk encrypt` fails, and lacks pidfds, so the exit of a process is noticed up to 100 ms late"
+        );
+        KERNEL.warning(detail, REMEDY)
+    } else if version < (5, 10) {
+        let detail = format!(
+            "Linux {release} lacks non-blocking pidfds, so the exit of a process is noticed up to 100 ms late"
+        );
+        KERNEL.warning(detail, REMEDY)
+    } else {
+        KERNEL.passed(format!("Linux {release}"))
     }
 }
 
@@ -183,6 +219,20 @@ mod tests {
     use dujiang_api::diagnosis::Outcome;
 
     use super::*;
+
+    #[test]
+    fn names_what_an_old_kernel_lacks() {
+        for (release, expected) in [
+            ("3.10.0-1160.el7.x86_64", Outcome::Failed),
+            ("4.19.90-52.22.v2207.ky10.aarch64", Outcome::Warning),
+            ("5.4.0", Outcome::Warning),
+            ("5.10.0-60.18.0.50.oe2203.x86_64", Outcome::Passed),
+            ("7.3-rc1", Outcome::Passed),
+            ("unknown", Outcome::NotExamined),
+        ] {
+            assert_eq!(assess_kernel(release).outcome, expected, "{release}");
+        }
+    }
 
     #[test]
     fn pgbackrest_must_support_the_major_version() {
