@@ -382,12 +382,18 @@ impl Workflow for FenceWorkflow {
     }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FenceMember) -> ApiResult<Admission> {
-        pool_to_fence(&ctx.cluster, params).await?;
+        let fenced = pool_to_fence(&ctx.cluster, params).await?;
 
         let FenceMember { pool, member } = params;
-        Ok(Admission::new(format!(
-            "confirm that {member} of pool {pool} is powered off; if it is not, its machines can run twice"
-        )))
+        Ok(Admission::new(if fenced.status.shared_storage {
+            format!(
+                "confirm that {member} of pool {pool} is powered off, and restart its machines on other hosts; if it is not off, two hosts write to each disk and destroy it"
+            )
+        } else {
+            format!(
+                "confirm that {member} of pool {pool} is powered off; if it is not, its machines can run twice"
+            )
+        }))
     }
 
     async fn run(

@@ -408,10 +408,7 @@ impl Inventory {
     /// Resources on cluster members that are down are excluded, because the pool's capacity excludes those members too.
     /// Their disks still count if the storage is shared.
     pub fn allocated(&self, pool: &str) -> Allocation {
-        let has_shared_storage = self
-            .pools
-            .get(pool)
-            .is_some_and(|pool| pool.status.shared_storage);
+        let has_shared_storage = self.has_shared_storage(pool);
         self.workloads()
             .filter(|(_, _, status)| status.pool == pool)
             .map(
@@ -431,6 +428,12 @@ impl Inventory {
             .get(&status.pool)
             .and_then(|pool| pool.status.members.get(status.member.as_ref()?))
             .is_some_and(|state| state.is_down())
+    }
+
+    /// Whether every host of the pool reaches all of the pool's disks, so that a disk never has to be copied.
+    pub fn has_shared_storage(&self, pool: &str) -> bool {
+        let pool = self.pools.get(pool);
+        pool.is_some_and(|pool| pool.status.shared_storage)
     }
 
     /// The volumes that a machine should mount.

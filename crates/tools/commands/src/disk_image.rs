@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_diskimage::{Level, Target};
-use dujiang_iaas::kinds::MachineType;
+use dujiang_diskimage::{Boot, Level, Target};
+use dujiang_iaas::kinds::{Firmware, MachineType};
 use dujiang_types::Failure;
 use tempfile::TempDir;
 
@@ -15,6 +15,8 @@ use crate::table::{Cell, Table, Tone};
 /// upload. Dropping this value deletes the file.
 pub(crate) struct Converted {
     pub(crate) file: PathBuf,
+    /// The firmware that a virtual machine needs to boot the disk.
+    pub(crate) firmware: Option<Firmware>,
     _directory: TempDir,
 }
 
@@ -73,6 +75,11 @@ pub(crate) fn convert(
 
     Ok(Converted {
         file: prepared.file,
+        // Whether Microsoft has signed the disk's boot loader is unknown, so Secure Boot stays off.
+        firmware: prepared.boot.map(|boot| match boot {
+            Boot::Uefi => Firmware::Uefi,
+            Boot::Bios => Firmware::Bios,
+        }),
         _directory: directory,
     })
 }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 pub use error::Error;
-pub use report::{Check, Level, Report, Target};
+pub use report::{Boot, Check, Level, Report, Target};
 
 use crate::disk::Disk;
 use crate::format::Format;
@@ -35,6 +35,8 @@ pub struct Prepared {
     pub report: Report,
     /// A new file in the work directory: a GNU tar archive for a container, or a qcow2 image for a virtual machine.
     pub file: PathBuf,
+    /// The firmware that a virtual machine needs; `None` for a container.
+    pub boot: Option<Boot>,
 }
 
 /// Checks a server's disk image or root file system archive, and converts it for import into Incus as `target`. The
@@ -63,6 +65,7 @@ pub fn prepare(
     };
     let output = temporary(&work_dir, suffix)?;
 
+    let mut boot = None;
     let (findings, virtual_size) = match (format, target) {
         (Format::Tar(_), Target::VirtualMachine) => return Err(Error::NotADisk(format.name())),
         (Format::Tar(decompressor), Target::Container) => {
@@ -77,7 +80,7 @@ pub fn prepare(
             progress("checking the disk");
             let disk = Disk::open(&source, driver, bytes_max, &work_dir)?;
             (
-                convert_disk(&disk, target, output.path(), progress)?,
+                convert_disk(&disk, target, output.path(), &mut boot, progress)?,
                 Some(disk.virtual_size),
             )
         }
@@ -107,13 +110,16 @@ pub fn prepare(
             checks,
         },
         file,
+        boot,
     })
 }
 
+/// Converts a disk into `output`. For a virtual machine, also sets `boot`.
 fn convert_disk(
     disk: &Disk,
     target: Target,
     output: &Path,
+    boot: &mut Option<Boot>,
     progress: &dyn Fn(&str),
 ) -> Result<Findings, Error> {
     let copy = temporary(disk.work_dir, ".raw")?;
@@ -135,7 +141,9 @@ fn convert_disk(
         );
     }
 
-    let firmware = partition::firmware(&partitions);
+    let (needed, firmware) = partition::firmware(raw, &partitions)?;
+    *boot = Some(needed);
+
     let mut findings = match ext4::read(raw, partitions, None) {
         // The guest's own kernel reads the disk, so it may have any file system.
         Err(Error::FileSystem(reason)) => {

@@ -1,12 +1,13 @@
 //! MBR and GPT partition tables, read with partx(8).
 
 use std::io;
+use std::io::Read as _;
 use std::path::Path;
 
 use crate::error::Error;
 use crate::format::{HEAD_BYTES, read_at, volume_type};
 use crate::process;
-use crate::report::Check;
+use crate::report::{Boot, Check};
 
 const EFI_SYSTEM_TYPES: [&str; 2] = ["0xef", "c12a7328-f81f-11d2-ba4b-00a0c93ec93b"];
 
@@ -91,17 +92,37 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
     Ok(partitions)
 }
 
-/// Checks that the disk has an EFI system partition, and warns otherwise, because Incus boots virtual machines with
-/// UEFI by default.
-pub(crate) fn firmware(partitions: &[Partition]) -> Check {
-    match partitions.iter().find(|partition| partition.efi_system) {
-        Some(partition) => Check::pass(
-            "firmware",
-            format!("{} is an EFI system partition", partition.name),
-        ),
-        None => Check::warning(
-            "firmware",
-            "no EFI system partition; a BIOS boot loader needs security.csm=true and security.secureboot=false",
-        ),
+/// Finds out how the disk boots: by UEFI if it has an EFI system partition, and otherwise by the BIOS boot loader in its
+/// first sector. The check warns if the disk seems to have neither.
+pub(crate) fn firmware(raw: &Path, partitions: &[Partition]) -> Result<(Boot, Check), Error> {
+    /// The first sector has this many bytes of boot code, and ends with the signature.
+    const BOOT_CODE_BYTES: usize = 440;
+    const SIGNATURE: [u8; 2] = [0x55, 0xaa];
+
+    if let Some(partition) = partitions.iter().find(|partition| partition.efi_system) {
+        let detail = format!(
+            "UEFI, because {} is an EFI system partition",
+            partition.name
+        );
+        return Ok((Boot::Uefi, Check::pass("firmware", detail)));
     }
+
+    let mut sector = Vec::new();
+    std::fs::File::open(raw)
+        .and_then(|disk| disk.take(512).read_to_end(&mut sector))
+        .map_err(Error::io("read", raw))?;
+    let has_boot_code = sector.iter().take(BOOT_CODE_BYTES).any(|byte| *byte != 0);
+
+    let check = if has_boot_code && sector.ends_with(&SIGNATURE) {
+        Check::pass(
+            "firmware",
+            "BIOS, because the first sector has a boot loader",
+        )
+    } else {
+        Check::warning(
+            "firmware",
+            "the disk has neither an EFI system partition nor a BIOS boot loader, and probably cannot boot",
+        )
+    };
+    Ok((Boot::Bios, check))
 }

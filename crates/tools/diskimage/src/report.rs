@@ -11,6 +11,15 @@ pub enum Target {
     VirtualMachine,
 }
 
+/// The kind of firmware that a disk's boot loader needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Boot {
+    /// The disk has an EFI system partition.
+    Uefi,
+    /// The disk has no EFI system partition.
+    Bios,
+}
+
 /// The preflight report of an import: what the source disk or archive contains, and whether it can run on this host.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {

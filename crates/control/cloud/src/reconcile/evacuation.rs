@@ -1,4 +1,5 @@
-//! Moves machines with volumes off a member that is being drained, where Incus's evacuation only stops them (ADR 0124).
+//! Moves the machines that Incus does not move by itself: machines with local volumes off a member that is being drained
+//! (ADR 0124), and machines on shared storage off a member that is fenced (ADR 0168).
 
 use dujiang_api::Object;
 use dujiang_iaas::Inventory;
@@ -16,6 +17,7 @@ use crate::incus::{self, Error, Incus, target, text};
 /// machine. False for a machine that a drain does not move, such as one in an anti-affinity group.
 fn has_volume_on(inventory: &Inventory, machine: &Object<MachineSpec>, member: &str) -> bool {
     machine.spec.anti_affinity.is_none()
+        && !inventory.has_shared_storage(&machine.status.pool)
         && machine.status.member.is_some()
         && inventory.is_live(&machine.metadata)
         && inventory
@@ -64,7 +66,7 @@ pub(super) async fn relocate(
         json!({"root": instance["devices"]["root"], "eth0": instance["devices"]["eth0"]});
     detached["config"][LAST_POWER_KEY] = json!("STOPPED");
 
-    let destination = least_allocated_member(ctx, &status.pool)?;
+    let destination = least_allocated_member(ctx, machine)?;
     let path = format!("/instances/{}", machine.id());
     incus.run(Method::PUT, &path, &detached).await?;
 
@@ -80,9 +82,41 @@ pub(super) async fn relocate(
     Ok(Some(waiting))
 }
 
-/// Chooses the destination for a machine that leaves a draining host: the pool's online member whose machines have
-/// requested the least memory. Fails if no member is online.
-fn least_allocated_member(ctx: &Context, pool: &str) -> incus::Result<String> {
+/// Assigns the instance of a fenced member to another member, where the next reconciliation starts it. The disk is on
+/// shared storage, so Incus only changes its own database. The fenced host therefore does not find the instance again.
+pub(super) async fn leave_fenced_member(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let destination = least_allocated_member(ctx, machine)?;
+    let path = format!("/instances/{}{}", machine.id(), target(Some(&destination)));
+
+    // Incus refuses to move the instance of an offline member if the request also has a name.
+    let body = json!({"migration": true});
+    incus.run(Method::POST, &path, &body).await?;
+    status.member = Some(destination);
+
+    let reason = "restarting on another host, because its host is fenced";
+    Ok(Progress::Waiting(
+        ProvisionState::Stopped,
+        reason.to_owned(),
+    ))
+}
+
+/// Chooses the destination for a machine that leaves its host: the pool's online member whose machines have requested
+/// the least memory, and that has no machine of the same anti-affinity group. Fails if there is no such member.
+fn least_allocated_member(ctx: &Context, leaving: &Object<MachineSpec>) -> incus::Result<String> {
+    let pool = leaving.status.pool.as_str();
+    let has_same_group = |member: &str| {
+        ctx.inventory.machines.values().any(|other| {
+            leaving.spec.anti_affinity.is_some()
+                && other.spec.anti_affinity == leaving.spec.anti_affinity
+                && other.scope() == leaving.scope()
+                && other.status.member.as_deref() == Some(member)
+        })
+    };
     let allocated_mib = |member: &str| -> u64 {
         ctx.inventory
             .machines
@@ -97,7 +131,7 @@ fn least_allocated_member(ctx: &Context, pool: &str) -> incus::Result<String> {
     let members = &ctx.pool(pool)?.status.members;
     members
         .iter()
-        .filter(|(_, state)| **state == PoolMemberState::Online)
+        .filter(|(member, state)| **state == PoolMemberState::Online && !has_same_group(member))
         .min_by_key(|(member, _)| allocated_mib(member.as_str()))
         .map(|(member, _)| member.clone())
         .ok_or_else(|| Error::failed(format!("pool {pool} has no online host for it")))

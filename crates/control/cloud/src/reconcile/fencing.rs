@@ -16,7 +16,7 @@ use dujiang_iaas::kinds::{MachineSpec, PoolMemberState, Power, ProvisionState, P
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::context::{Context, Progress, UID_KEY, size};
+use super::context::{Context, UID_KEY, size};
 use crate::incus::{self, Error, Incus, text};
 
 /// The Incus configuration key that holds the origin of a restored machine: the UID of the first machine from which it
@@ -34,18 +34,27 @@ pub(super) fn must_stay_stopped(machine: &Object<MachineSpec>) -> bool {
     machine.spec.power == Power::Stopped || machine.metadata.deleted_at.is_some()
 }
 
-/// Handles a machine whose host is down. Returns `Progress::Fenced` if the host is fenced and the machine must stay
-/// stopped, an error if the host is down otherwise, and `None` if the host is not down.
+/// What the state of a machine's host means for the machine.
+pub(super) enum HostCheck {
+    /// The host is not down.
+    Up,
+    /// The host is fenced, and the machine is now confirmed to stay stopped.
+    Stopped,
+    /// The host is fenced, and the machine can restart on another host, because its disk is on shared storage.
+    Movable,
+}
+
+/// Examines a machine's host. Fails if the host is down and the machine can neither stay stopped nor move.
 pub(super) async fn check_host(
     ctx: &Context,
     incus: &Incus,
     machine: &Object<MachineSpec>,
     status: &mut ProvisionStatus,
-) -> incus::Result<Option<Progress>> {
+) -> incus::Result<HostCheck> {
     let members = &ctx.pool(&status.pool)?.status.members;
     let is_suspect = status.state == ProvisionState::Unknown || ctx.require_host(status).is_err();
     if !is_suspect || !members.values().copied().any(PoolMemberState::is_down) {
-        return Ok(None);
+        return Ok(HostCheck::Up);
     }
 
     // The recorded member is outdated after an evacuation. Unlike the instance itself, a list needs only the database.
@@ -59,12 +68,12 @@ pub(super) async fn check_host(
         let Some(instance) = instances
             .find(|instance| instance["name"] == machine.id() && instance["status"] == "Error")
         else {
-            return Ok(None);
+            return Ok(HostCheck::Up);
         };
 
         status.member = ctx.location(&status.pool, instance);
         if members.get(text(&instance["location"])) != Some(&PoolMemberState::Fenced) {
-            return ctx.require_host(status).map(|()| None);
+            return ctx.require_host(status).map(|()| HostCheck::Up);
         }
     }
 
@@ -73,13 +82,20 @@ pub(super) async fn check_host(
         provisioned.memory_mib = 0;
     }
     if !must_stay_stopped(machine) {
+        let has_online_member = members
+            .values()
+            .any(|state| *state == PoolMemberState::Online);
+        if ctx.inventory.has_shared_storage(&status.pool) && has_online_member {
+            return Ok(HostCheck::Movable);
+        }
+
         let reason =
             "its host is fenced; wait for the host, or stop the machine and restore a backup";
         return Err(Error::Unknown(reason.to_owned()));
     }
 
     status.confirmed_stopped = true;
-    Ok(Some(Progress::Fenced))
+    Ok(HostCheck::Stopped)
 }
 
 /// Confirms that a machine is stopped and will stay stopped, so that a copy restored from its backup may run. Marks the

@@ -6,13 +6,15 @@ use dujiang_api::Object;
 use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{
-    MachineSpec, MachineType, PoolMemberState, Power, ProvisionState, ProvisionStatus, network_of,
+    Firmware, MachineSpec, MachineType, PoolMemberState, Power, ProvisionState, ProvisionStatus,
+    network_of,
 };
 use dujiang_iaas::{Allocation, Inventory};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress, UID_KEY, require_new, size};
+use super::fencing::HostCheck;
 use super::network::engine_name;
 use super::{backup, evacuation, fencing, nic, restore};
 use crate::incus::{self, Error, Incus, differs, target};
@@ -21,16 +23,20 @@ use crate::incus::{self, Error, Incus, differs, target};
 const SHUTDOWN_TIMEOUT_S: u64 = 30;
 /// The maximum number of processes in a container, which protects the host from a fork bomb.
 const PROCESSES_MAX: &str = "8192";
+/// The Incus configuration key that permits live migration. It can change only while the instance is stopped.
+const STATEFUL_KEY: &str = "migration.stateful";
 
 /// Returns the mount path of each volume that can be mounted in the machine now, by volume id. An attached volume is
-/// left out until it is provisioned and is on the same host as the machine.
+/// left out until it is provisioned and is on the machine's host or on shared storage.
 pub(super) fn mounts(
     inventory: &Inventory,
     machine: &Object<MachineSpec>,
 ) -> BTreeMap<String, String> {
     let volumes = inventory.attached_volumes(machine.id());
     let local = volumes.filter(|volume| {
-        volume.status.provisioned.is_some() && volume.status.member == machine.status.member
+        let is_reachable = volume.status.member == machine.status.member
+            || inventory.has_shared_storage(&machine.status.pool);
+        volume.status.provisioned.is_some() && is_reachable
     });
     local
         .filter_map(|volume| {
@@ -61,8 +67,12 @@ async fn converge(
 
     // Flows change even while the machine's host is down, but fencing and stopping must also work without OVN.
     let acl = nic::apply_acl(ctx, &incus, machine, status).await;
-    if let Some(progress) = fencing::check_host(ctx, &incus, machine, status).await? {
-        return Ok(progress);
+    match fencing::check_host(ctx, &incus, machine, status).await? {
+        HostCheck::Up => {}
+        HostCheck::Stopped => return Ok(Progress::Fenced),
+        HostCheck::Movable => {
+            return evacuation::leave_fenced_member(ctx, &incus, machine, status).await;
+        }
     }
 
     let path = format!("/instances/{}", machine.id());
@@ -104,7 +114,13 @@ async fn converge(
         return waiting("waiting for its network");
     };
 
-    let (config, mut devices) = desired(ctx, &incus, machine, &engine_name(&network.metadata));
+    let (config, mut devices) = desired(
+        ctx,
+        &incus,
+        machine,
+        found.as_ref(),
+        &engine_name(&network.metadata),
+    );
     let mut instance = if let Some(instance) = found {
         instance
     } else {
@@ -143,7 +159,23 @@ async fn converge(
         observe(ctx, &instance, status);
     }
 
-    converge_power(ctx, &incus, machine, instance, status).await
+    let needs_restart = is_running_migratable(&instance) && lacks_volume(ctx, machine, &instance);
+    match converge_power(ctx, &incus, machine, instance, status).await? {
+        Progress::Ready(ProvisionState::Running) if needs_restart => {
+            let reason = "stop and start the machine to mount its new volume";
+            Ok(Progress::Waiting(
+                ProvisionState::Running,
+                reason.to_owned(),
+            ))
+        }
+        progress => Ok(progress),
+    }
+}
+
+/// Whether the instance is a running virtual machine that was started for live migration. Incus cannot add a volume to
+/// such an instance.
+fn is_running_migratable(instance: &Value) -> bool {
+    instance["status"] == "Running" && instance["config"][STATEFUL_KEY] == "true"
 }
 
 /// Keeps orphaned volumes mounted, by adding the instance's mounts of those volumes to the desired `devices`. A
@@ -308,15 +340,17 @@ fn observe(ctx: &Context, instance: &Value, status: &mut ProvisionStatus) {
 }
 
 /// Returns the desired state of a machine's Incus instance: the configuration keys that the platform manages, and all
-/// devices.
+/// devices. `instance` is the existing instance, if there is one.
 fn desired(
     ctx: &Context,
     incus: &Incus,
     machine: &Object<MachineSpec>,
+    instance: Option<&Value>,
     network: &str,
 ) -> (Value, Value) {
     let MachineSpec {
         kind,
+        firmware,
         ssh_keys,
         user_data,
         anti_affinity,
@@ -324,23 +358,52 @@ fn desired(
     } = &machine.spec;
     let size = machine.status.requested;
     let pool = &incus.spec.storage_pool;
-    let mounts = mounts(&ctx.inventory, machine);
+    let is_shared = ctx.inventory.has_shared_storage(&machine.status.pool);
+    let has_volumes = ctx
+        .inventory
+        .attached_volumes(machine.id())
+        .next()
+        .is_some();
+
+    // Incus cannot migrate a running virtual machine that mounts a volume.
+    let is_running = instance.is_some_and(|instance| instance["status"] == "Running");
+    let can_migrate_live = *kind == MachineType::VirtualMachine && is_shared;
+    let migrates_live = if is_running {
+        instance.is_some_and(is_running_migratable)
+    } else {
+        can_migrate_live && !has_volumes
+    };
+    let mounts = if migrates_live {
+        BTreeMap::new()
+    } else {
+        mounts(&ctx.inventory, machine)
+    };
 
     // Incus's evacuation would leave a local volume behind, or could break an anti-affinity group.
-    let is_pinned = anti_affinity.is_some()
-        || ctx
-            .inventory
-            .attached_volumes(machine.id())
-            .next()
-            .is_some();
+    let evacuation = if anti_affinity.is_some() || has_volumes && !is_shared {
+        "stop"
+    } else if migrates_live {
+        "live-migrate"
+    } else {
+        "migrate"
+    };
     let mut config = json!({
         UID_KEY: machine.metadata.uid,
         // A host that returns must not start a machine that was restored elsewhere.
         "boot.autostart": "false",
         "limits.cpu": size.cpu.to_string(),
         "limits.memory": format!("{}MiB", size.memory_mib),
-        "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },
+        "cluster.evacuate": evacuation,
     });
+
+    if can_migrate_live && !is_running {
+        config[STATEFUL_KEY] = json!(migrates_live.to_string());
+    }
+
+    if let Some(firmware) = firmware {
+        config["security.csm"] = json!((*firmware == Firmware::Bios).to_string());
+        config["security.secureboot"] = json!((*firmware == Firmware::SecureBoot).to_string());
+    }
 
     if let Some(origin) = &machine.status.origin {
         config[fencing::ORIGIN_KEY] = json!(origin);

@@ -163,7 +163,7 @@ async fn member_state(
             let must_leave = |instance: &Value| {
                 instance["location"] == member["server_name"]
                     && (instance["status"] != "Stopped"
-                        || instance["config"]["cluster.evacuate"] == "migrate")
+                        || text(&instance["config"]["cluster.evacuate"]).ends_with("migrate"))
             };
 
             if instances.as_array().into_iter().flatten().any(must_leave)

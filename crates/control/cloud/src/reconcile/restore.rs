@@ -24,8 +24,11 @@ use crate::zstd;
 /// succeeded. The mark is needed because Incus lists a volume before it is unpacked.
 const PARTIAL_KEY: &str = "user.dujiang.partial";
 /// The Incus configuration keys that a restored disk inherits from its backup, because they describe the content: the
-/// ID mapping of its files, and whether cloud-init has run.
-const INHERITED_KEYS: [&str; 3] = [
+/// ID mapping of its files, whether cloud-init has run, and the firmware that its boot loader needs. A key in the new
+/// definition takes precedence.
+const INHERITED_KEYS: [&str; 5] = [
+    "security.csm",
+    "security.secureboot",
     "volatile.last_state.idmap",
     "volatile.idmap.last",
     "volatile.cloud-init.instance-id",
@@ -79,7 +82,9 @@ pub(super) async fn run(
     definition["architecture"] = source["architecture"].clone();
     definition["config"][PARTIAL_KEY] = json!("true");
     for key in INHERITED_KEYS {
-        if let Some(value) = source["config"].get(key) {
+        if let Some(value) = source["config"].get(key)
+            && definition["config"][key].is_null()
+        {
             definition["config"][key] = value.clone();
         }
     }

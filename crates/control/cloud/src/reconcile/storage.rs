@@ -30,7 +30,10 @@ async fn converge_volume(
     volume: &Object<VolumeSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
-    ctx.require_host(status)?;
+    if !ctx.inventory.has_shared_storage(&status.pool) {
+        ctx.require_host(status)?;
+    }
+
     let incus = ctx.engine(&status.pool)?;
     let path = format!("{}/{}", incus.volumes(), volume.id());
     let size = format!("{}GiB", volume.spec.size_gib);

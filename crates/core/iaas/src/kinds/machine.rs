@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::catalog::FlavorSpec;
 use super::disk_backup::DiskBackupSchedule;
-use super::machine_type::MachineType;
+use super::machine_type::{Firmware, MachineType};
 use super::provision::{
     ProvisionStatus, validate_in_environment, validate_text, validate_unchanged,
 };
@@ -44,6 +44,9 @@ pub struct MachineSpec {
     /// Whether the machine is a system container or a virtual machine. Cannot change.
     #[serde(default, rename = "type")]
     pub kind: MachineType,
+    /// The firmware of a virtual machine, from its next start. Default: the firmware in its backup, or else `secure-boot`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firmware: Option<Firmware>,
     /// Whether the machine should be running or stopped.
     #[serde(default)]
     pub power: Power,
@@ -146,6 +149,12 @@ impl Kind for MachineSpec {
                 "must be one line of an OpenSSH .pub file",
             );
         }
+
+        errors.require(
+            spec.firmware.is_none() || spec.kind == MachineType::VirtualMachine,
+            "spec.firmware",
+            "applies only to a virtual machine; remove it",
+        );
 
         if let Some(schedule) = spec.backup {
             schedule.validate(errors);

@@ -1,4 +1,4 @@
-//! The two types of machine.
+//! The two types of machine, and the firmware of a virtual machine.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,4 +12,16 @@ pub enum MachineType {
     Container,
     /// A virtual machine, which needs KVM.
     VirtualMachine,
+}
+
+/// The firmware with which a virtual machine boots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Firmware {
+    /// UEFI, which starts only boot loaders that Microsoft has signed.
+    SecureBoot,
+    /// UEFI, which starts any boot loader.
+    Uefi,
+    /// A legacy BIOS, which starts the boot loader in the disk's first sector.
+    Bios,
 }

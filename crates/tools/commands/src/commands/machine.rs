@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::Kind as _;
 use dujiang_client::{Client, Method};
-use dujiang_iaas::kinds::{FlavorSpec, MachineSpec, MachineType, Power};
+use dujiang_iaas::kinds::{Firmware, FlavorSpec, MachineSpec, MachineType, Power};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
 use dujiang_types::Failure;
 
@@ -119,6 +119,9 @@ struct NewMachine {
     /// Create a virtual machine instead of a system container; needs KVM
     #[arg(long)]
     vm: bool,
+    /// The virtual machine's firmware: secure-boot, uefi or bios [default: what an imported or restored disk needs]
+    #[arg(long, requires = "vm", value_parser = parse_firmware)]
+    firmware: Option<Firmware>,
     /// The network [default: default]
     #[arg(long)]
     network: Option<String>,
@@ -127,6 +130,10 @@ struct NewMachine {
     anti_affinity: Option<String>,
     #[command(flatten)]
     options: WriteOptions,
+}
+
+fn parse_firmware(text: &str) -> serde_json::Result<Firmware> {
+    serde_json::from_value(text.into())
 }
 
 impl NewMachine {
@@ -138,6 +145,7 @@ impl NewMachine {
             } else {
                 MachineType::Container
             },
+            firmware: self.firmware,
             network: self.network.clone(),
             anti_affinity: self.anti_affinity.clone(),
             ..MachineSpec::default()
@@ -249,7 +257,7 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
     } = machine;
     let (client, name) = client.resolve(name)?;
     let client = &client;
-    let spec = machine.spec();
+    let mut spec = machine.spec();
     let machines = client.dynamic(MachineSpec::PLURAL);
     let existing = machines.get_opt(name).await?.filter(|machine| {
         machine["spec"]["image"].is_null() && machine["status"]["provisioned"].is_null()
@@ -262,10 +270,18 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
         .spec
         .disk_gib;
     let converted = disk_image::convert(source, spec.kind, disk_gib)?;
+    spec.firmware = spec.firmware.or(converted.firmware);
     announce_cost(client, Some(flavor), 0).await;
 
     let is_new = existing.is_none();
     let response = match existing {
+        Some(existing) if existing["spec"]["firmware"] != serde_json::json!(spec.firmware) => {
+            let message =
+                format!("{name} waits for a disk, but has another firmware than this disk needs");
+            return Err(
+                Failure::rejected(message).hint("delete the machine, and import the disk again")
+            );
+        }
         Some(existing) => existing,
         None => options.submit(client, name, &spec).await?,
     };
