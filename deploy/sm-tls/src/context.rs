@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use variant_ssl::error::ErrorStack;
 use variant_ssl::pkey::{KeyType, PKey, Private};
-use variant_ssl::ssl::{SslContext, SslMethod};
+use variant_ssl::ssl::{SslContext, SslMethod, SslOptions};
 use variant_ssl::x509::X509;
 
 /// The cipher suites of RFC 8998.
@@ -21,7 +21,9 @@ const END_OF_KEY: &str = "PRIVATE KEY-----\n";
 pub(crate) enum Error {
     #[error("cannot read {0}: {1}")]
     Read(PathBuf, io::Error),
-    #[error("{0} has {1} private keys; put the signing key first, and for TLCP the encryption key second")]
+    #[error(
+        "{0} has {1} private keys; put the signing key first, and for TLCP the encryption key second"
+    )]
     KeyCount(PathBuf, usize),
     #[error("{0} has a private key without its certificate")]
     NoCertificate(PathBuf),
@@ -62,11 +64,16 @@ pub(crate) fn load(file: &Path) -> Result<SslContext, Error> {
     builder.set_ciphersuites(TLS_1_3_SUITES)?;
     builder.set_cipher_list(TLCP_SUITES)?;
     builder.set_groups_list("curveSM2")?;
+    // Tongsuo does not enable this signature scheme by default.
+    builder.set_sigalgs_list("sm2sig_sm3")?;
     builder.set_certificate(certificate)?;
     builder.set_private_key(key)?;
 
     if let Some((encryption_certificate, encryption_key)) = encryption {
         builder.enable_ntls();
+        // Tongsuo 8.5 takes TLCP for TLS 1.0, whose CBC mode needs empty records, and then cannot write any data. TLCP has
+        // explicit initialization vectors, so it is safe without such records.
+        builder.set_options(SslOptions::DONT_INSERT_EMPTY_FRAGMENTS);
         builder.set_sign_certificate(certificate)?;
         builder.set_sign_private_key(key)?;
         builder.set_enc_certificate(encryption_certificate)?;
