@@ -7,7 +7,7 @@ use serde_json::Value;
 /// on.
 #[allow(unreachable_pub, reason = "an example also includes this file")]
 pub const NEXT_BUILD: Build = Build {
-    version: "0.1.1-next",
+    version: "0.2.1-next",
     format: Build::RELEASE.format + 1,
     newest: Conversion { decode, encode },
     previous: Some(Build::RELEASE.newest),
