@@ -187,6 +187,25 @@ async fn drain_needs_capacity_and_excludes_uncordon() {
 }
 
 #[tokio::test]
+async fn only_one_host_is_in_maintenance() {
+    let server = TestServer::with_platform().await;
+    add_second_host(&server).await;
+    let enter = |host: &str| {
+        let body = json!({"type": "drain-host", "params": {"host": host, "keep_replicas": true}});
+        let request = server.request(Method::POST, "/v1/operations");
+        request.json(&body).send()
+    };
+
+    assert_eq!(enter("a2").await.unwrap().status(), 201);
+    let is_done = |list: &Value| list["items"][0]["status"]["state"] == "succeeded";
+    server.wait_for("/v1/operations", is_done).await;
+    server.wait_for_cache().await;
+
+    let refusal = problem(enter("b").await.unwrap()).await;
+    assert!(refusal.detail.contains("a2 is out of service"), "{refusal}");
+}
+
+#[tokio::test]
 async fn removal_revokes_certificates_and_name() {
     let server = TestServer::with_platform().await;
     add_second_host(&server).await;

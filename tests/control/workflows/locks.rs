@@ -56,6 +56,7 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
         "drain-host",
     ),
     ("drill", "drill", ""),
+    ("assess-security", "assess-security", ""),
     (UPGRADES, UPGRADES, ""),
     ("failback rotate-keys", UPGRADES, UPGRADES),
     ("failback", "failback", "failback"),
@@ -111,6 +112,7 @@ fn params(kind: &str) -> Value {
             json!({"version": "0.2.0"})
         }
         "failback" => json!({}),
+        "assess-security" => json!({"profile": "mlps3"}),
         "rotate-keys" => json!({"keys": ["evidence"]}),
         "migrate-wave" | "fall-back" | "recover-wave" => {
             json!({"wave": "first", "uid": "", "generation": 1})

@@ -17,6 +17,7 @@ const COVERED: &[&[&str]] = &[
     crate::delivery::workflows::KINDS,
     crate::databases::imports::KINDS,
     crate::apiserver::key_workflows::KINDS,
+    crate::apiserver::security::KINDS,
     crate::failover::workflows::KINDS,
     crate::failover::recovery::KINDS,
     crate::failover::upgrade::KINDS,

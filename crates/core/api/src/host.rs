@@ -137,10 +137,12 @@ pub enum HostPhase {
     Draining,
     /// Holds no replica or instance, and can be shut down or removed.
     Drained,
+    /// Keeps its standbys and instances, but gets no new clients and no new work, so that it can be rebooted.
+    Maintenance,
 }
 
 impl HostPhase {
-    /// Whether DNS may advertise the host's gateway.
+    /// Whether DNS and load balancers may send clients to the host's gateway.
     pub fn accepts_clients(self) -> bool {
         matches!(self, Self::Active | Self::Cordoned)
     }

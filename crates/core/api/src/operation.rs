@@ -493,6 +493,9 @@ params! {
     DrainHost = "drain-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host to act on.
         pub host: HostId,
+        /// Moves only the primaries and the clients away, as before a reboot. The standbys and instances stay.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub keep_replicas: bool,
     }
     /// Ends the drain of a data center, so that DNS directs clients to the data center again.
     Undrain = "undrain", |params| Target::new(DataCenterSpec::PLURAL, params.dc.as_str()), {

@@ -1,10 +1,14 @@
 //! The `drain-host` workflow: moves a host's primaries to other data centers, and its replicas and instances to other hosts.
 //!
 //! Units are handled one at a time, so at most one of them lacks a replica. The host need not be running.
+//!
+//! With `keep_replicas`, only the primaries move, and the host ends in the phase `maintenance`. Nothing is copied, so this
+//! takes seconds, and also works for a data center's only host. Each unit lacks one standby while the host is off.
 
 use dujiang_access::Action;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
+use dujiang_api::platform::DEV_TEST;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
 use dujiang_control_core::Cluster;
@@ -13,10 +17,10 @@ use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{
-    Admission, Context, Execution, Lock, Workflow, child_operation,
+    Admission, Context, Execution, Lock, Workflow, child_operation, wait,
 };
 use dujiang_hosts::placement::{check_drain, zone_of};
-use dujiang_types::{DcId, HostId, UnitId};
+use dujiang_types::{DcId, HostId, Scope, UnitId};
 use dujiang_unit::controller::move_rejection;
 use dujiang_unit::placement::PlacementError;
 use dujiang_workflow::{Progress, Step};
@@ -75,13 +79,20 @@ impl Workflow for DrainHostWorkflow {
     const EVIDENCE: bool = false;
 
     fn locks(_: &ResourceCache, params: &DrainHost) -> Vec<Lock> {
-        vec![Lock::exclusive(DRAIN_LOCK, params.host.as_str()).counting_awaiting()]
+        let mut locks = vec![Lock::exclusive(DRAIN_LOCK, params.host.as_str()).counting_awaiting()];
+        if params.keep_replicas {
+            locks.push(Lock::exclusive("maintenance", "hosts").counting_awaiting());
+        }
+        locks
     }
 
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
-        DrainHost { host }: &DrainHost,
+        DrainHost {
+            host,
+            keep_replicas,
+        }: &DrainHost,
     ) -> ApiResult<Admission> {
         let dc = ctx
             .cluster
@@ -98,25 +109,29 @@ impl Workflow for DrainHostWorkflow {
             .values()
             .filter(|unit| is_on(unit, host))
             .collect();
-        for unit in &units {
-            check_redundancy(unit, &dc)
-                .and_then(|()| {
-                    scheduler
-                        .place(unit, &dc, zone_of(&cache, unit.scope()))
-                        .map_err(Obstacle::Placement)
-                })
-                .map_err(|reason| {
-                    rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
-                })?;
-        }
+        if *keep_replicas {
+            check_reboot(&ctx.cluster, &units, host, &dc)?;
+        } else {
+            for unit in &units {
+                check_redundancy(unit, &dc)
+                    .and_then(|()| {
+                        scheduler
+                            .place(unit, &dc, zone_of(&cache, unit.scope()))
+                            .map_err(Obstacle::Placement)
+                    })
+                    .map_err(|reason| {
+                        rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
+                    })?;
+            }
 
-        for application in cache.applications.values() {
-            check_drain(&ctx.cluster, application, host).map_err(|reason| {
-                rejected(format!(
-                    "{} cannot leave {host}: {reason}",
-                    application.path()
-                ))
-            })?;
+            for application in cache.applications.values() {
+                check_drain(&ctx.cluster, application, host).map_err(|reason| {
+                    rejected(format!(
+                        "{} cannot leave {host}: {reason}",
+                        application.path()
+                    ))
+                })?;
+            }
         }
 
         let approval = ctx
@@ -134,13 +149,20 @@ impl Workflow for DrainHostWorkflow {
 
     async fn run(
         ctx: &mut Context,
-        DrainHost { host }: &DrainHost,
+        DrainHost {
+            host,
+            keep_replicas,
+        }: &DrainHost,
         step: DrainStep,
         operation: &mut Operation,
         state: &mut Option<Evacuation>,
     ) -> ApiResult<Progress> {
         match step {
+            DrainStep::Cordon if *keep_replicas => {
+                set_phase(ctx, host, HostPhase::Maintenance).await
+            }
             DrainStep::Cordon => set_phase(ctx, host, HostPhase::Draining).await,
+            DrainStep::Evacuate if *keep_replicas => move_primaries(ctx, host, operation),
             DrainStep::Evacuate => evacuate(ctx, host, operation, state).await,
             DrainStep::ExpireDns => {
                 let cache = ctx.cluster.unguarded_snapshot();
@@ -156,6 +178,12 @@ impl Workflow for DrainHostWorkflow {
                 if ctx.cluster.now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into())
                 {
                     return Ok(Progress::Waiting);
+                }
+
+                if *keep_replicas {
+                    let reason = format!("{host} can be rebooted");
+                    operation.status.log("drained", reason, ctx.cluster.now());
+                    return Ok(Progress::Done);
                 }
 
                 operation.status.log(
@@ -219,11 +247,7 @@ async fn evacuate(
     operation: &mut Operation,
     state: &mut Option<Evacuation>,
 ) -> ApiResult<Progress> {
-    if operation.status.events.len() > EVENTS_MAX {
-        return Err(rejected(
-            "the drain makes no progress; see the operation's events",
-        ));
-    }
+    check_progress(operation)?;
 
     let dc = ctx
         .cluster
@@ -266,21 +290,7 @@ async fn evacuate(
             ("released", format!("{id} has left {host}"))
         }
         Some(_) if is_busy || unit.status.phase != Phase::Serving => return Ok(Progress::Waiting),
-        Some(_) if unit.status.home == dc => match move_target(&ctx.cluster, unit) {
-            Ok(to) => {
-                let reason = format!("{id} moves to {to}");
-                let spec = OperationSpec::new(&Move {
-                    unit: id.clone(),
-                    to,
-                });
-                let mut child = child_operation(operation, spec, &reason, ctx.cluster.now());
-                child.metadata.scope = unit.scope().clone();
-                ctx.txn.save(&child)?;
-                operation.status.log("moving", reason, ctx.cluster.now());
-                return Ok(Progress::Waiting);
-            }
-            Err(reason) => ("waiting", format!("{id} cannot move yet: {reason}")),
-        },
+        Some(_) if unit.status.home == dc => return start_move(ctx, id, unit, operation),
         Some(placement) if placement.evicting => return Ok(Progress::Waiting),
         Some(_) => {
             let mut unit = ctx.lock_unit(id).await?;
@@ -306,6 +316,131 @@ async fn evacuate(
     }
 
     Ok(Progress::Waiting)
+}
+
+fn check_progress(operation: &Operation) -> ApiResult<()> {
+    if operation.status.events.len() > EVENTS_MAX {
+        return Err(rejected(
+            "the drain makes no progress; see the operation's events",
+        ));
+    }
+    Ok(())
+}
+
+/// Requests a move of the unit's primary to another data center, or logs why no move is possible yet.
+fn start_move(
+    ctx: &mut Context,
+    id: &UnitId,
+    unit: &Unit,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let now = ctx.cluster.now();
+    let to = match move_target(&ctx.cluster, unit) {
+        Ok(to) => to,
+        Err(reason) => {
+            return Ok(wait(
+                operation,
+                format!("{id} cannot move yet: {reason}"),
+                now,
+            ));
+        }
+    };
+
+    let reason = format!("{id} moves to {to}");
+    let spec = OperationSpec::new(&Move {
+        unit: id.clone(),
+        to,
+    });
+    let mut child = child_operation(operation, spec, &reason, now);
+    child.metadata.scope = unit.scope().clone();
+    ctx.txn.save(&child)?;
+
+    operation.status.log("moving", reason, now);
+    Ok(Progress::Waiting)
+}
+
+/// Whether a unit or an application is outside dev/test, so that a reboot must not interrupt it.
+fn must_keep_serving(cache: &ResourceCache, scope: &Scope) -> bool {
+    zone_of(cache, scope) != DEV_TEST
+}
+
+/// Checks that every unit can commit, and every application has an instance, while `host` is off. Workloads in dev/test
+/// may be interrupted.
+fn check_reboot(cluster: &Cluster, units: &[&Unit], host: &HostId, dc: &DcId) -> ApiResult<()> {
+    let cache = &cluster.unguarded_snapshot();
+
+    // A control server of the previous version cannot decode the phase.
+    if cache.is_platform_upgrading() {
+        return Err(rejected(
+            "a host cannot enter maintenance during an upgrade; finalize the upgrade first",
+        ));
+    }
+
+    // The following checks count on the replicas and instances of all other hosts.
+    for (other, resource) in cache.hosts.iter().filter(|(other, _)| *other != host) {
+        let has_shared_unit = units.iter().any(|unit| is_on(unit, other));
+        if resource.status.phase == HostPhase::Maintenance
+            || has_shared_unit && !cluster.is_reporting(other)
+        {
+            return Err(rejected(format!(
+                "{other} is out of service, so {host} cannot be rebooted too; return that host to service first"
+            )));
+        }
+    }
+
+    for unit in units
+        .iter()
+        .filter(|unit| must_keep_serving(cache, unit.scope()))
+    {
+        check_redundancy(unit, dc).map_err(|reason| {
+            rejected(format!(
+                "{} cannot do without {host}: {reason}",
+                unit.path()
+            ))
+        })?;
+    }
+
+    for application in cache.applications.values() {
+        let mut hosts = application.status.placement.keys();
+        let is_only_here = application.runs_on(host) && hosts.all(|other| other == host);
+        if is_only_here && must_keep_serving(cache, application.scope()) {
+            return Err(rejected(format!(
+                "{} runs only on {host}; add an instance on another host, or drain the host completely",
+                application.path()
+            )));
+        }
+    }
+
+    Ok(())
+}
+
+/// Moves the host's primaries to other data centers, one at a time. A unit without another replica stays.
+fn move_primaries(
+    ctx: &mut Context,
+    host: &HostId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    check_progress(operation)?;
+
+    let cache = ctx.cluster.unguarded_snapshot();
+    let mut local = cache.units.iter().filter(|(_, unit)| is_on(unit, host));
+    let is_primary_here = |unit: &Unit| {
+        unit.status.host_in(&unit.status.home) == Some(host) && unit.spec.replicas.len() > 1
+    };
+
+    // A move that is under way could also end on this host.
+    match local.find(|(id, unit)| is_primary_here(unit) || is_moving(ctx, id)) {
+        None => Ok(Progress::Done),
+        Some((id, unit)) if ctx.active_on(id).is_empty() && unit.status.phase == Phase::Serving => {
+            start_move(ctx, id, unit, operation)
+        }
+        Some(_) => Ok(Progress::Waiting),
+    }
+}
+
+fn is_moving(ctx: &Context, unit: &UnitId) -> bool {
+    let active = ctx.active_on(unit);
+    active.iter().any(|operation| operation.spec.is::<Move>())
 }
 
 /// Waits until no application runs on the draining host, and logs which application is left. The placement controller

@@ -9,6 +9,7 @@ use dujiang_client::Precondition;
 use dujiang_types::{DcId, Failure, HostId};
 use serde_json::json;
 
+use super::host_maintenance;
 use crate::context::Context;
 use crate::deletion::{self, DeleteOptions};
 use crate::edit;
@@ -16,7 +17,7 @@ use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
 use crate::provision::awaits_approval;
 
-/// Add, cordon, drain or remove a host
+/// Add, cordon, drain, maintain or remove a host
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 `dujiang get hosts` lists them.
@@ -48,7 +49,21 @@ enum Command {
     /// Primaries first move to another data center, and stay there. The host may be down. The files of its
     /// replicas remain on its disk.
     #[command(after_help = "Example:\n  dujiang host drain chengdu-1a --timeout 2h")]
-    Drain(Maintenance),
+    Drain {
+        #[command(flatten)]
+        selected: Maintenance,
+        /// Move only the primaries and the clients away, as before a reboot
+        #[arg(long)]
+        keep_replicas: bool,
+    },
+    /// Patch and reboot hosts in turn, without an outage
+    ///
+    /// Each host is drained, changed by COMMAND, checked, and returned to service. The next host follows when
+    /// all replicas stream again. At the end, the primaries return to their preferred data centers.
+    #[command(
+        after_help = "Example:\n  dujiang host maintain --all -- ./bundle/setup patch --key release.pub"
+    )]
+    Maintain(host_maintenance::Args),
     /// Remove a drained host and revoke its certificates; its name cannot be used again
     #[command(after_help = "Example:\n  dujiang host remove chengdu-1a")]
     Remove {
@@ -130,9 +145,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }),
             &selected.options,
         ),
-        Command::Drain(selected) => (
+        Command::Maintain(args) => return host_maintenance::run(args, context),
+        Command::Drain {
+            selected,
+            keep_replicas,
+        } => (
             OperationSpec::new(&DrainHost {
                 host: selected.host.clone(),
+                keep_replicas: *keep_replicas,
             }),
             &selected.options,
         ),

@@ -24,6 +24,7 @@ pub mod evidence;
 pub mod flow;
 pub mod get;
 pub mod host;
+mod host_maintenance;
 pub mod image;
 pub mod keys;
 pub mod log_search;

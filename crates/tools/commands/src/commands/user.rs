@@ -16,7 +16,7 @@ use crate::output::Format;
 /// A change that conflicts with a concurrent one is rejected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Roles: administrator, operator, approver, application-team, member, tenant-admin, auditor.
+Roles: administrator, security-administrator, operator, approver, application-team, member, tenant-admin, auditor.
 Roles are additive. Each can be limited to a tenant, project or environment: auditor@emei/loans.
 Operator and approver can also be limited to a data center: operator@dc:chengdu-1.
 
