@@ -99,16 +99,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
     let shared = Arc::new(shared);
-    background.spawn(Discovery::new(&shared).run(resources.clone()));
-    background.spawn(host_key::run(shared.clone(), resources.clone()));
-    background.spawn(trust::observe(shared.clone(), resources.clone()));
-    background.spawn(purge::run(shared.clone(), resources.clone()));
-    background.spawn(encryption::follow_recovery_keys(
-        options.dir(),
-        resources.clone(),
-    ));
-    background.spawn(commands::stop_all(&options));
-    background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
+    spawn_maintenance(&mut background, &shared, &resources);
 
     let report_now = Arc::new(Notify::new());
     background.spawn(Arc::clone(&shared.singletons).run(
@@ -159,6 +150,26 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         member.stop().await;
     }
     Ok(())
+}
+
+/// Starts the background tasks that need only the assignment: certificates, keys, purges and the control plane's tasks.
+fn spawn_maintenance(
+    background: &mut JoinSet<()>,
+    shared: &Arc<Shared>,
+    resources: &watch::Receiver<ResourceCache>,
+) {
+    let options = &shared.options;
+
+    background.spawn(Discovery::new(shared).run(resources.clone()));
+    background.spawn(host_key::run(shared.clone(), resources.clone()));
+    background.spawn(trust::observe(shared.clone(), resources.clone()));
+    background.spawn(purge::run(shared.clone(), resources.clone()));
+    background.spawn(encryption::follow_recovery_keys(
+        options.dir(),
+        resources.clone(),
+    ));
+    background.spawn(commands::stop_all(options));
+    background.spawn(executor::run(Arc::clone(shared), resources.clone()));
 }
 
 /// The client that sends readiness probes to the processes of this data center.

@@ -10,6 +10,7 @@
 //! `units/unit-1`, and only persists the epoch.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use dujiang_api::ownership::Exchange;
@@ -152,14 +153,22 @@ pub fn check_support(dir: &Path) -> Result<(), PostgresError> {
     let unit = dir.file_name().unwrap_or_default().to_string_lossy();
     check_distinct(dir, &principal_id(&unit))?;
 
-    let inner = dir.join("exchange.probe");
-    let outer = dir.with_extension("probe");
-    for probe in [&inner, &outer] {
+    // A mount point cannot be renamed.
+    let device = |path| fs::metadata(path).map(|metadata| metadata.dev());
+    let own = device(dir).map_err(file_error("exchange", dir))?;
+    if device(files::parent(dir)).map_err(file_error("exchange", dir))? != own {
+        let cause = std::io::ErrorKind::CrossesDevices;
+        return Err(file_error("exchange", dir)(cause.into()));
+    }
+
+    // Both probes are outside the directory, because an encrypted directory accepts nothing that has another key.
+    let probes = ["probe", "other-probe"].map(|extension| dir.with_extension(extension));
+    for probe in &probes {
         fs::create_dir_all(probe).map_err(file_error("create", probe))?;
     }
 
-    let result = swap(&outer, &inner);
-    for probe in [&inner, &outer] {
+    let result = swap(&probes[0], &probes[1]);
+    for probe in &probes {
         files::remove_dir(probe).map_err(file_error("remove", probe))?;
     }
 

@@ -36,10 +36,14 @@ fn examine_encryption(data: &Path) -> io::Result<Finding> {
         ));
     }
 
-    // The first line is a header. Swap in memory, and swap behind the device mapper, can be safe.
+    // The first line is a header.
     let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
-    let mut devices = swaps.lines().skip(1);
-    if devices.any(|line| !line.starts_with("/dev/zram") && !line.starts_with("/dev/dm-")) {
+    let is_safe = |line: &str| {
+        let path = line.split_whitespace().next().unwrap_or_default();
+        let name = path.strip_prefix("/dev/");
+        name.is_some_and(|name| hides_its_contents(&Path::new("/sys/class/block").join(name)))
+    };
+    if !swaps.lines().skip(1).all(is_safe) {
         return Ok(ENCRYPTION.warning(
             "the data directory is encrypted, but rows can reach an unencrypted swap device",
             "turn swap off, or encrypt it",
@@ -54,6 +58,21 @@ fn examine_encryption(data: &Path) -> io::Result<Finding> {
     } else {
         ENCRYPTION.passed("the kernel encrypts the data directory")
     })
+}
+
+/// Whether the block device with this directory in sysfs is in memory, is encrypted by dm-crypt, or consists only of such
+/// devices, as a logical volume on LUKS does.
+fn hides_its_contents(device: &Path) -> bool {
+    let name = device.file_name().unwrap_or_default().to_string_lossy();
+    let uuid = fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
+    let is_encrypted = ["CRYPT-LUKS", "CRYPT-PLAIN"].map(|prefix| uuid.starts_with(prefix));
+    if name.starts_with("zram") || is_encrypted.contains(&true) {
+        return true;
+    }
+
+    let entries = fs::read_dir(device.join("slaves")).into_iter().flatten();
+    let parts: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    !parts.is_empty() && parts.iter().all(|part| hides_its_contents(part))
 }
 
 /// Has `dujiang-sm-tls` load each of the gateways' certificate files.
@@ -75,4 +94,27 @@ pub(super) fn check_sm_tls(files: &[String]) -> Finding {
     }
 
     SM_TLS.passed("dujiang-sm-tls has loaded the SM2 certificates")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logical_volume_is_safe_only_on_encrypted_devices() {
+        let root = tempfile::tempdir().unwrap();
+        let volume = root.path().join("dm-1");
+        let add = |path: &str, uuid: &str| {
+            let mapper = volume.join(path).join("dm");
+            fs::create_dir_all(&mapper).unwrap();
+            fs::write(mapper.join("uuid"), uuid).unwrap();
+        };
+
+        add("", "LVM-1");
+        assert!(!hides_its_contents(&volume));
+        add("slaves/dm-0", "CRYPT-LUKS2-1");
+        assert!(hides_its_contents(&volume));
+        fs::create_dir(volume.join("slaves/sdb1")).unwrap();
+        assert!(!hides_its_contents(&volume));
+    }
 }
