@@ -104,7 +104,7 @@ impl Browser {
 
     /// Sends a POST with a JSON body. Like a browser, stores the cookies that the response sets, and then fetches the
     /// session's CSRF token.
-    async fn post(&mut self, path: &str, body: &Value) -> Response {
+    pub async fn post(&mut self, path: &str, body: &Value) -> Response {
         let response = self
             .request(Method::POST, path)
             .json(body)

@@ -54,6 +54,7 @@ impl KeySnapshot {
     pub(crate) fn recovery_keys(&self) -> Vec<Recipient> {
         let versions = self.0.trusted(KeyName::Recovery);
         versions
+            .iter()
             .map(|version| Recipient(version.public.clone()))
             .collect()
     }

@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn certificate_without_an_account_lasts_one_day() {
-        let all = grants("administrator operator approver");
+        let all = grants("administrator operator approver security-administrator");
         let no_account = Err(AccessEnded::NoAccount("li".to_owned()));
         let nobody = without_account("li");
         assert_eq!(

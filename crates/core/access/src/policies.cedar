@@ -75,9 +75,9 @@ when
             AnyScope::"operator",
             AnyScope::"approver",
             AnyScope::"application-team",
-            AnyScope::"auditor",
-            Staff::"security-administrator"
-        ]
+            AnyScope::"auditor"
+        ] ||
+    principal in Staff::"security-administrator"
 }
 unless { action == Action::"resources.read" && resource.class == "restricted" };
 

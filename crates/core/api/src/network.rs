@@ -109,9 +109,10 @@ impl IpRange {
         self.0.contains(&address.to_canonical())
     }
 
-    /// Whether the range has all IPv4 addresses, or all IPv6 addresses.
-    pub fn is_everything(self) -> bool {
-        self.0.prefix_len() == 0
+    /// Whether the range is wider than any organization's network, as `0.0.0.0/0` and `128.0.0.0/1` are. The widest
+    /// private range is `fc00::/7`.
+    pub fn is_too_wide(self) -> bool {
+        self.0.prefix_len() < 7
     }
 }
 

@@ -76,7 +76,7 @@ impl TrustedProxies {
         ] {
             errors.length(field, ranges.len(), 0..=RANGES_MAX);
             errors.require(
-                !ranges.iter().any(|range| range.is_everything()),
+                !ranges.iter().any(|range| range.is_too_wide()),
                 field,
                 "would let every client choose its own address; list only the load balancers",
             );

@@ -191,7 +191,7 @@ impl SecuritySettings {
         let networks_field = field("administrator_networks");
         errors.length(&networks_field, networks.len(), 0..=NETWORKS_MAX);
         errors.require(
-            !networks.iter().any(|range| range.is_everything()),
+            !networks.iter().any(|range| range.is_too_wide()),
             &networks_field,
             "would allow every address; list the networks of the administrators",
         );
@@ -249,7 +249,7 @@ mod tests {
             ("password_history", json!(12), true),
             ("password_history", json!(4), false),
             ("administrator_networks", json!([]), false),
-            ("administrator_networks", json!(["::/0"]), false),
+            ("administrator_networks", json!(["128.0.0.0/1"]), false),
             ("siem", json!(null), false),
             ("siem", json!({"host": "a:1", "ca_file": "/a"}), false),
         ] {

@@ -23,8 +23,8 @@ use dujiang_types::ids::NameError;
 use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
-    agent, apply, bucket_archive, control, db, diff, doctor, down, gateway, guard, init, join,
-    mainframe, manifest, mount_volume, pass_fuse_device, s3_gateway, store, support_bundle,
+    agent, apply, bucket_archive, control, db, diff, disk, doctor, down, gateway, guard, init,
+    join, mainframe, manifest, mount_volume, pass_fuse_device, s3_gateway, store, support_bundle,
     telemetry, token, up, watchdog,
 };
 

@@ -14,6 +14,7 @@ use dujiang_api::security::AssessSecurity;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::LocalServer;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_control_core::{Cluster, UnfencedStore, codec, proxy};
@@ -135,7 +136,7 @@ async fn collect(cluster: &Cluster, requested_at: Timestamp) -> ApiResult<Facts>
         .map(|host| host.control_address().to_string())
         .collect();
     if !store.is_shared() {
-        servers = vec![cluster.address.to_string()];
+        servers = vec![cluster.extension::<LocalServer>().address.to_string()];
     }
 
     Ok(Facts {

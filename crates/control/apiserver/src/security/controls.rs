@@ -1,7 +1,7 @@
 //! Judges each control of a security profile from the facts of one assessment. The module is pure.
 //!
-//! A control passes only if it was observed at work. A setting alone is not enough: every control server must also
-//! report that it follows the current settings. The number in a control's name is its clause in GB/T 22239-2019.
+//! A setting alone does not make a control pass: every control server must also report that it follows the current
+//! settings. The number in a control's name is its clause in GB/T 22239-2019.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -232,11 +232,13 @@ fn separation(facts: &Facts, security: &SecuritySettings) -> Finding {
         );
     }
 
+    // Without an approver, the administrator alone could join a control host, and so obtain the CA keys.
     let mut holders = Vec::new();
     for role in [
         Role::Administrator,
         Role::SecurityAdministrator,
         Role::Auditor,
+        Role::Approver,
     ] {
         let people: Vec<&String> = facts
             .enabled()

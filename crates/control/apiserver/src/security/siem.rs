@@ -1,8 +1,9 @@
 //! Forwards the audit log to a SIEM, as Common Event Format over syslog and TLS (RFC 5425).
 //!
 //! Syslog has no acknowledgements, so a sender cannot tell what a broken connection has delivered. The leader therefore
-//! sends each batch on a connection of its own, and closes the connection in order. The SIEM answers the TLS alert
-//! `close_notify` only after it has read everything before that alert. Only then does the stored cursor advance.
+//! sends each batch on a connection of its own, and then closes the connection. If the SIEM closes its side in response,
+//! the SIEM has read everything, because TCP resets a connection that is closed with unread data. Only then does the
+//! stored cursor advance. The TLS alert `close_notify` would be a better proof, but rsyslog does not send that alert.
 //!
 //! For example, the cursor is 4,200 and the log ends at 4,230. The leader sends 30 entries, and the SIEM crashes after 12.
 //! The cursor stays at 4,200, and the next attempt sends all 30 again. The SIEM may thus get an entry twice, and can
@@ -39,6 +40,8 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 const BATCH_ENTRIES: u16 = 1_000;
 /// The time limit for connecting, sending one batch and closing.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a connection stays open after its batch. A SIEM that refuses the sender closes the connection in this time.
+const REFUSAL_WINDOW: Duration = Duration::from_millis(500);
 
 /// How far the audit log has been forwarded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -178,11 +181,19 @@ async fn deliver(siem: &SiemSettings, identity: &Identity, messages: &[u8]) -> i
     let connector = Connector::external(identity, &ca);
     let mut stream = connector.connect_to_host(&siem.host, tcp).await?;
     stream.write_all(messages).await?;
-    stream.shutdown().await?;
+    stream.flush().await?;
 
-    // A receiver sends no data. The read fails if the connection ends without `close_notify`.
-    match stream.read(&mut [0]).await? {
-        0 => Ok(()),
-        _ => Err(io::Error::other("the server does not speak syslog")),
+    // A receiver sends no data.
+    let mut byte = [0];
+    if let Ok(early) = tokio::time::timeout(REFUSAL_WINDOW, stream.read(&mut byte)).await {
+        return early.and(Err(io::ErrorKind::ConnectionAborted.into()));
+    }
+
+    stream.shutdown().await?;
+    match stream.read(&mut byte).await {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(io::Error::other("the server does not speak syslog")),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+        Err(error) => Err(error),
     }
 }

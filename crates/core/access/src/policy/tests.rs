@@ -26,7 +26,7 @@ fn of_kind(kind: &str) -> Object {
 fn class_of(kind: &str) -> AccessClass {
     match kind {
         "applications" => AccessClass::Workload,
-        "units" | "operations" | "datacenters" => AccessClass::Platform,
+        "units" | "operations" | "datacenters" | "settings" => AccessClass::Platform,
         _ => AccessClass::default(),
     }
 }
@@ -42,7 +42,26 @@ fn unit<const N: usize>(data_centers: [&str; N]) -> Object {
 
 /// The documented permission matrix.
 fn table(role: Role, action: Action, kind: &str) -> bool {
+    let is_security_administrator = role == Role::SecurityAdministrator;
     match action {
+        Action::UsersRead
+        | Action::UsersWrite
+        | Action::MembersRead
+        | Action::MembersWrite
+        | Action::AccessTokensRead
+        | Action::AccessTokensWrite
+        | Action::KeysRead
+        | Action::KeysRotate
+        | Action::ControllersRead
+        | Action::SecurityAssess
+            if is_security_administrator =>
+        {
+            true
+        }
+        Action::ResourcesWrite if is_security_administrator => {
+            ["settings", "tenants"].contains(&kind)
+        }
+        Action::ReportsRead if is_security_administrator => false,
         Action::ResourcesRead if class_of(kind) == AccessClass::Restricted => {
             role == Role::Administrator
         }
@@ -89,6 +108,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::UsersRead
         | Action::AccessTokensRead
         | Action::AuditRead
+        | Action::SecurityAssess
         | Action::BillingRead => {
             matches!(role, Role::Administrator | Role::Auditor)
         }
@@ -128,7 +148,14 @@ fn built_in_policies_match_matrix() {
         let grants = BTreeSet::from([role.into()]);
         let offered = policies.allowed_actions("li", &grants);
         for action in Action::ALL.iter().copied() {
-            for kind in ["applications", "units", "operations", "new-kind", ""] {
+            for kind in [
+                "applications",
+                "units",
+                "operations",
+                "settings",
+                "new-kind",
+                "",
+            ] {
                 let object = Object {
                     data_centers: [dc("chengdu-1")].into(),
                     ..of_kind(kind)
@@ -148,7 +175,7 @@ fn built_in_policies_match_matrix() {
             }
             assert_eq!(
                 offered.contains(&action),
-                table(role, action, "applications"),
+                table(role, action, "applications") || table(role, action, "settings"),
                 "{role} {action}"
             );
         }

@@ -73,6 +73,8 @@ fn table() -> RoutingTable {
         mesh: BTreeMap::from([(host("b"), "127.0.0.2:7200".parse().unwrap())]),
         data_centers: [].into(),
         dns: None,
+        drained: [].into(),
+        proxies: dujiang_api::proxies::TrustedProxies::default(),
         is_incomplete: false,
         restarting: None,
         revoked: [].into(),
