@@ -6,6 +6,7 @@
   import { Mutation } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
   import PasswordForm from '../components/access/PasswordForm.svelte';
+  import TotpForm from '../components/access/TotpForm.svelte';
   import Logo from '../components/shell/Logo.svelte';
   import Preferences from '../components/shell/Preferences.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
@@ -74,9 +75,7 @@
     {:else if session.current}
       <h1>{t().totp.title}</h1>
       <p class="muted">{t().totp.required(session.user)}</p>
-      {#await import('../components/access/TotpForm.svelte') then { default: TotpForm }}
-        <TotpForm ondone={() => (isEnrolled = true)} />
-      {/await}
+      <TotpForm ondone={() => (isEnrolled = true)} />
       <div>
         {#if isEnrolled}
           <button type="button" class="primary" onclick={() => void session.refresh()}>{t().totp.proceed}</button>

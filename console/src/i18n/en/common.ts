@@ -510,6 +510,7 @@ export const messages = {
     active: 'Active',
     erasing: 'Erasing',
     cordoned: 'Cordoned',
+    maintenance: 'In maintenance',
     draining: 'Draining',
     drained: 'Drained',
     fenced: 'Fenced',

@@ -510,6 +510,7 @@ export const messages = {
     active: '已启用',
     erasing: '正在清除',
     cordoned: '禁止调度',
+    maintenance: '维护中',
     draining: '排空中',
     drained: '已排空',
     fenced: '已隔离',
