@@ -4,5 +4,6 @@ mod incus;
 mod incus_conformance;
 mod incus_networks;
 mod machine_copies;
+mod shared_storage;
 mod tenants;
 pub(crate) mod workflows;

@@ -32,6 +32,8 @@ pub const VOLUMES: &str = "/storage-pools/dujiang/volumes/custom";
 const ORIGIN: &str = "volatile.evacuate.origin";
 /// The configuration key in which Incus remembers whether an evacuated instance was running.
 const POWER: &str = "volatile.last_state.power";
+/// The beginning of the paths with which a test changes the simulated hardware.
+const CONTROL_PREFIX: &str = "/test/";
 /// The size of a tar header, and the offset of its magic number.
 const TAR_HEADER_BYTES: usize = 512;
 const TAR_MAGIC_OFFSET: usize = 257;
@@ -284,6 +286,8 @@ impl Objects {
                 snapshot["name"] = body["name"].clone();
                 self.insert(path, snapshot)?;
             }
+            ("POST", ("/instances", _)) => self.relocate(path, &body, target)?,
+            ("PUT", _) if path.starts_with(CONTROL_PREFIX) => self.simulate(path, &body)?,
             ("POST", _) => self.create(path, body, target)?,
             ("PUT", (instance, "state")) => {
                 let wanted = if body["action"] == "start" {
@@ -308,6 +312,39 @@ impl Objects {
         }
 
         Ok(Value::Null)
+    }
+
+    /// Changes what no client can change: `/test/storage` sets the storage driver, and `/test/power-off` the member that
+    /// stops responding.
+    fn simulate(&mut self, path: &str, body: &Value) -> Reply<()> {
+        if path.ends_with("/storage") {
+            self.find("/storage-pools/dujiang")?["driver"] = body["driver"].clone();
+            self.find("")?["environment"]["driver"] = json!("lxc | qemu");
+            return Ok(());
+        }
+
+        let member = text(&body["member"]);
+        self.find(&format!("/cluster/members/{member}"))?["status"] = json!("Offline");
+        for instance in self.list("/instances") {
+            if instance["location"] == member {
+                instance["status"] = json!("Error");
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the instance of an offline member. Incus 6.0 does that only on shared storage, and only without a new name.
+    fn relocate(&mut self, path: &str, body: &Value, target: Option<&str>) -> Reply<()> {
+        let is_shared = self.find("/storage-pools/dujiang")?["driver"] == "ceph";
+        let instance = self.find(path)?;
+        ensure(
+            instance["status"] == "Error" && is_shared && body["name"].is_null(),
+            "the fake cannot move this instance",
+        )?;
+
+        instance["location"] = json!(target);
+        instance["status"] = json!("Stopped");
+        Ok(())
     }
 
     fn insert(&mut self, collection: &str, object: Value) -> Reply<()> {
@@ -385,7 +422,7 @@ impl Objects {
             if leaves && instance["location"] == name {
                 instance["config"][ORIGIN] = name.clone();
                 instance["config"][POWER] = instance["status"].clone();
-                if instance["config"]["cluster.evacuate"] == "migrate" {
+                if text(&instance["config"]["cluster.evacuate"]).ends_with("migrate") {
                     instance["location"] = json!(other);
                 } else {
                     instance["status"] = json!("Stopped");

@@ -275,7 +275,7 @@ impl Metrics {
 
     fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         type Field = fn(&ThreadCounts) -> &Counter;
-        let counters: [(&str, &str, Field); 9] = [
+        let counters: [(&str, &str, Field); 10] = [
             (
                 "client_connections_accepted",
                 "Client connections accepted.",

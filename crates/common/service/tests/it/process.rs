@@ -245,3 +245,32 @@ async fn probes_readiness_url() {
     wait_for("readiness", || supervisor.status().ready).await;
     supervisor.stop(TIMEOUT).await;
 }
+
+/// Linux 4.19 answers `pidfd_open` with `ENOSYS`. A seccomp filter does the same for this test's thread.
+#[tokio::test]
+async fn supervises_without_pidfds() {
+    use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+
+    let filter = SeccompFilter::new(
+        [(nix::libc::SYS_pidfd_open, Vec::new())].into(),
+        SeccompAction::Allow,
+        SeccompAction::Errno(nix::libc::ENOSYS.cast_unsigned()),
+        std::env::consts::ARCH.try_into().unwrap(),
+    );
+    seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+    let own = rustix::process::getpid();
+    assert!(rustix::process::pidfd_open(own, rustix::process::PidfdFlags::empty()).is_err());
+
+    let dir = temp_dir();
+    let failing = Process::start(&spec(dir.path(), "exit 3")).unwrap();
+    assert_eq!(failing.wait().await.status, Some(3));
+
+    let sleeping = spec(dir.path(), "exec sleep 600");
+    let started = Process::start(&sleeping).unwrap();
+    let adopted = Process::adopt(&sleeping.record).unwrap().unwrap();
+    assert_eq!(adopted.exited(), None);
+
+    adopted.stop(TIMEOUT).await.unwrap();
+    started.wait().await;
+    assert!(!is_alive(started.pid()));
+}

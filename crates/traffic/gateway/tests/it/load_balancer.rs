@@ -139,7 +139,7 @@ async fn only_listed_addresses_can_name_a_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs nginx and HAProxy, and the IPv6 loopback address"]
+#[ignore = "engines: needs nginx and HAProxy, and the IPv6 loopback address"]
 async fn haproxy_follows_drains_and_passes_ipv6_clients() {
     let instances = [Instance::ok().await, Instance::ok().await];
     let routes = |version, index: usize, is_drained: bool| RoutingTable {

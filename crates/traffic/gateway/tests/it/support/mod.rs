@@ -110,6 +110,8 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         is_incomplete: false,
         restarting: None,
         revoked: [].into(),
+        drained: [].into(),
+        proxies: dujiang_api::proxies::TrustedProxies::default(),
         backends: Vec::new(),
         applications: BTreeMap::from([(
             AppId::new("shop").unwrap(),
