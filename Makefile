@@ -13,10 +13,16 @@ EXAMPLES = --deploy examples/mobile $(if $(filter 0,$(DEMO)),,--demo examples/de
 # For `make verify`: a duration such as 60m, and names or groups of parts.
 BUDGET ?=
 PARTS ?=
+# For `make release`, `make package` and `make bundle`: amd64 or arm64. Another architecture than this machine's is cross-compiled.
+ARCH ?= $(shell dpkg --print-architecture)
+# For `make bundle`: the private key that signs the bundle.
+KEY ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli launcher bank bank-tools lab platform)
+RELEASE = @scripts/portable $(ARCH) scripts/with-progress cargo build --release --locked --features dujiang-logs/bundled-sqlite \
+  $(addprefix -p dujiang-,cli launcher bank bank-tools lab logs platform)
+RELEASED = $(TARGET)/$(shell scripts/portable $(ARCH) sh -c 'echo $${CARGO_BUILD_TARGET:+$$CARGO_BUILD_TARGET/}')release
 
-.PHONY: help up down build release release-tools package provider test test-engines verify guide docs pictures reference drill lint clean
+.PHONY: help up down build release release-tools sm-tls package bundle provider test test-engines verify guide docs pictures reference drill lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -46,8 +52,9 @@ build: ## build the binaries and the console for local use; installs missing pac
 	@scripts/build-console
 	@scripts/with-progress cargo build --locked --workspace --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
-release: ## build optimized binaries
+release: ## build optimized binaries for glibc 2.28 and later; ARCH=arm64 cross-compiles
 	@scripts/install-deps up
+	@scripts/install-deps $(if $(filter arm64,$(ARCH)),arm64,release)
 	@scripts/build-console
 	$(RELEASE) --bin dujiang --bin dujiang-launcher --bin dujiang-bank --bin dujiang-bank-tools
 
@@ -55,11 +62,24 @@ release: ## build optimized binaries
 release-tools: release
 	$(RELEASE) --bin dujiang-lists --bin chaos --example dujiang-next
 
-# The package stays in a temporary directory until it is known that no source file was edited during its build.
-package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
-	@mkdir -p $(TARGET)/debian && staging=$$(mktemp -d -p $(TARGET)) && trap 'rm -rf "$$staging"' EXIT && \
-	  scripts/verify release -- sh -c 'make release && scripts/package "$${CARGO_TARGET_DIR:-target}/release" "$$0" >/dev/null' "$$staging" && \
-	  package=$$(ls "$$staging") && mv "$$staging/$$package" $(TARGET)/debian && realpath "$(TARGET)/debian/$$package"
+# Gateways and the console find the program beside the dujiang executable.
+sm-tls: ## build the program that adds SM2, SM3 and SM4 to TLS; compiles Tongsuo
+	@scripts/install-deps $(if $(filter arm64,$(ARCH)),arm64,release)
+	@scripts/portable $(ARCH) scripts/with-progress cargo build --release --locked --bins --examples --manifest-path deploy/sm-tls/Cargo.toml --target-dir $(TARGET)/sm-tls
+	@install -D -t $(RELEASED) $(patsubst $(TARGET)/%,$(TARGET)/sm-tls/%,$(RELEASED))/dujiang-sm-tls
+	@$(if $(filter $(TARGET)/release,$(RELEASED)),install -D -t $(TARGET)/debug $(RELEASED)/dujiang-sm-tls)
+
+# The packages stay in a temporary directory until it is known that no source file was edited during their build.
+package: ## build the Debian packages and RPMs of a release; refuses unless every part of make verify has passed on these sources
+	@mkdir -p $(TARGET)/packages && staging=$$(mktemp -d -p $(TARGET)) && trap 'rm -rf "$$staging"' EXIT && \
+	  scripts/verify release -- sh -c 'make release sm-tls ARCH=$(ARCH) && scripts/package --rpm $(RELEASED) "$$0" >/dev/null' "$$staging" && \
+	  for package in $$(ls "$$staging"); do mv "$$staging/$$package" $(TARGET)/packages && realpath "$(TARGET)/packages/$$package"; done
+
+bundle: ## build the signed offline bundle of a release with its engines: KEY=release.key; ARGS="--add linux-image-amd64"
+	@test -r "$(KEY)" || { echo "error: KEY must name the private key that signs the bundle; see docs/guides/air-gapped.md" >&2; exit 2; }
+	@scripts/install-deps bundle
+	@set -o pipefail; packages=$$($(MAKE) --no-print-directory package | grep '\.deb$$') && \
+	  scripts/bundle --key "$(KEY)" --out $(TARGET)/packages $(ARGS) $$packages
 
 provider: ## build the OpenTofu provider into target/opentofu
 	@scripts/build-provider target/opentofu
