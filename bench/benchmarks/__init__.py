@@ -70,8 +70,11 @@ BENCHMARKS = {
     ),
 }
 
-# The experiments for docs/reference/sizing.md. They take too long to be parts of `make verify`.
+# The experiments, which are not parts of `make verify`. The experiments for docs/reference/sizing.md would take too long.
 EXPERIMENTS = {
+    "encryption": Benchmark(
+        "Single transfers per second on an encrypted disk, against a plain disk", partial(ledger.encryption, SINGLE), at_least(0.9), Size(20_000)
+    ),
     "large-unit": Benchmark(
         "Single transfers per second in one unit whose data is four times its memory, against pgbench",
         large_unit.start,

@@ -4,6 +4,7 @@ import contextlib
 
 from ..harness import Side
 from ..systems.bank import Bank
+from ..systems.disk import disk
 from ..systems.pgbench import TPCB
 from ..systems.postgres import ReplicatedPostgres
 
@@ -16,6 +17,17 @@ CALIBRATION_S = 2
 def transfers(workload, size):
     with Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
         yield sides(bank, peer, workload, size)
+
+
+@contextlib.contextmanager
+def encryption(workload, size):
+    """The peer is the same platform without encryption. Each side has a file system of its own."""
+    with disk(is_encrypted=True) as secret, disk(is_encrypted=False) as plain:
+        with Bank(size.accounts, parent=secret) as ours, Bank(size.accounts, parent=plain, net="127.91") as peer:
+            yield (
+                Side("Encrypted", ours.describe_data(), lambda: ours.sample_transfers(workload, size.seconds)),
+                Side("Not encrypted", peer.describe_data(), lambda: peer.sample_transfers(workload, size.seconds)),
+            )
 
 
 def sides(bank, peer, workload, size):

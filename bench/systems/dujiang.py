@@ -36,9 +36,11 @@ class Dujiang:
     """A platform that serves within the context, and is removed afterwards. Its processes get the variables of `environment`.
 
     The bank has `units` units, which run the PostgreSQL release `version`, or else the host's default. `timing` names the timing profile.
+    The platform's files are below the directory `parent`. Two platforms at the same time need different values of `net`.
     """
 
-    def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None, timing="fast"):
+    def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None, timing="fast", parent=None, net=NET):
+        self._net = net
         self._timing = timing
         self._unit_count = units
         self._version = version
@@ -46,7 +48,7 @@ class Dujiang:
         self.program = PROGRAMS / "dujiang"
         self._environment = os.environ | (environment or {})
         # The working directory of all commands. A benchmark may keep its own files here.
-        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-"))
+        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-", dir=parent))
         self.directory.chmod(0o755)
         self.data = self.directory / "data"
 
@@ -71,7 +73,7 @@ class Dujiang:
 
     def _start(self):
         manifest = self.directory / "manifest.yaml"
-        manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", self._manifest()))
+        manifest.write_text(re.sub(r"\b127\.0\.", f"{self._net}.", self._manifest()))
 
         started_at = time.monotonic()
         try:

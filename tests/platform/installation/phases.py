@@ -1,9 +1,15 @@
 """The phases of the scenario. Each begins and ends with a healthy platform."""
 
 import json
+import os
 import re
+import shlex
+import shutil
+import time
 from pathlib import Path
 
+import bundles
+import disks
 import gaps
 import payments
 import runbooks
@@ -14,7 +20,17 @@ from servers import ADDRESSES, CHENGDU, CONTROL_HOSTS, DATA, HOSTS, on, on_each
 
 FIRST, SURVIVOR = "chengdu-1a", "guiyang-1a"
 CERTIFICATE_LIFETIME_S = 60
+BOOT_TIME = "cut -d ' ' -f 22 /proc/1/stat"
 REPOSITORY = "---\nkind: BackupRepository\nmetadata: { name: default }\nspec: { path: /srv/repository }\n"
+# A zone that purges a deleted application at once.
+SCRATCH = """{ kind: Zone, metadata: { name: dev-test }, spec: { approval: false, retention_hours: 0 } }
+---
+{ kind: Tenant, metadata: { name: emei }, spec: { quota: { cpu: 4, memory_mib: 4096, storage_gib: 20 } } }
+---
+{ kind: Project, metadata: { name: loans, scope: emei }, spec: {} }
+---
+{ kind: Environment, metadata: { name: dev, scope: emei/loans }, spec: { zone: dev-test } }
+"""
 SITE = """name: site
 owner: web
 command: exec /usr/bin/busybox httpd -f -vv -p $PORT
@@ -29,10 +45,7 @@ memory_mib: 64
 def install():
     """Both units are at home in Chengdu, and unit-2 waits for Guiyang at every commit."""
     servers.create()
-    servers.build_packages()
-    servers.install_package("old")
     payments.JOURNAL.unlink(missing_ok=True)
-    print(on(FIRST, "dujiang doctor"))
 
     manifest = (ROOT / "examples/hosts.yaml").read_text()
     for old, new in [
@@ -42,19 +55,20 @@ def install():
     ]:
         assert manifest.count(old) == 1, old
         manifest = manifest.replace(old, new)
-    on(FIRST, "cat > hosts.yaml", stdin=manifest + REPOSITORY)
-    print(on(FIRST, f"dujiang init -f hosts.yaml --host {FIRST}"))
+    Path("hosts.yaml").write_text(manifest + REPOSITORY)
+
+    bundles.check_refusals("old", "install", "-f", "hosts.yaml")
+    on_each(HOSTS, "test ! -e /var/cache/dujiang")
+
+    # Version 0.1 cannot encrypt.
+    arguments = ["install", "-f", "hosts.yaml", *([] if "PREVIOUS_PACKAGE" in os.environ else ["--encrypt", *disks.tang_pin()])]
+    assert bundles.setup("old", *arguments) > 0
+    assert bundles.setup("old", *arguments) == 0, "the second run has changed something"
 
     servers.download(FIRST, f"{DATA}/ca.pem")
     servers.download(FIRST, f"{DATA}/recovery-key")
     on(FIRST, f"rm {DATA}/recovery-key; dujiang operator create li --out li.pem")
     servers.download(FIRST, "/root/li.pem")
-
-    for host in HOSTS[1:]:
-        Path("token").unlink(missing_ok=True)
-        run("dujiang", "token", "create", "--host", host, "--out", "token")
-        servers.upload("token", host)
-        print(on(host, f"dujiang join token --control {servers.CONTROL_URLS}"), end="", flush=True)
 
     wait_healthy()
     deploy_site("first")
@@ -65,9 +79,11 @@ def push():
     """Replaces the binaries of both versions, and restarts all hosts."""
     servers.power_on_all()
     on_each(HOSTS, "systemctl stop dujiang; rm -rf /usr/lib/dujiang/versions")
-    servers.build_packages()
-    servers.install_package("old")
-    servers.install_package("new")
+    for bundle in ["old", "new"]:
+        [package] = Path(bundle).glob("packages/dujiang_*.deb")
+        for host in HOSTS:
+            servers.upload(package, host)
+            on(host, f"dpkg --install {package.name}; rm {package.name}")
     on_each(HOSTS, "systemctl start dujiang")
     wait_healthy()
 
@@ -97,14 +113,19 @@ def outages():
 
 
 def upgrade():
-    old, new = servers.package_version("old"), servers.package_version("new")
+    old, new = bundles.version("old"), bundles.version("new")
     replicas = replica_inodes()
     store_format = query("status")["version"]["format"]
 
     with Payments() as load:
         before = running_versions()
-        servers.install_package("new")
+        bundles.setup("new", "install", "-f", "hosts.yaml")
         assert running_versions() == before
+        assert etcd_versions() == {"3.4"}, "the installation has upgraded an engine"
+
+        # The bank's new instances need the new schema, and the old instances tolerate it.
+        operate("rm -rf migrations; dujiang-bank migrations migrations")
+        operate("dujiang db migrate --all --application bank --dir migrations")
 
         for command, version in [("upgrade", new), ("rollback", old), ("upgrade", new), ("finalize", new)]:
             assert query("status")["version"]["format"] == store_format
@@ -118,6 +139,90 @@ def upgrade():
     assert replica_inodes() == replicas, "a replica was rebuilt"
     assert query("status")["version"]["format"] == json.loads(on(FIRST, "dujiang version -o json"))["formats"]["end"]
     payments.verify()
+
+
+def maintenance():
+    """Each control host is drained, gets etcd 3.5, and reboots. Its disk unlocks without help."""
+    replicas = replica_inodes()
+    boots = on_each(CONTROL_HOSTS, BOOT_TIME)
+
+    with Payments() as load:
+        operate(f"dujiang host maintain {' '.join(CONTROL_HOSTS)} -- {shlex.join(bundles.command('new', 'patch'))}")
+        load.wait()
+
+    assert not payments.abandoned(load.run), load.total
+    assert etcd_versions() == {"3.5"}
+    assert all(boot != boots[host] for host, boot in on_each(CONTROL_HOSTS, BOOT_TIME).items()), "a host was not rebooted"
+    assert replica_inodes() == replicas, "a replica was rebuilt"
+    assert {host["phase"] for host in wait_healthy()["hosts"].values()} == {"active"}
+    payments.verify()
+
+
+def theft():
+    """A control host's disk shows nothing. The host returns with the recovery key, and a purge destroys a replica's key."""
+    marker = "marker7of7the7store"
+    operate(f"dujiang config set site stolen={marker}")
+    readable = [marker, "pg_catalog", "PRIVATE KEY"]
+    victim = next(host for host in CONTROL_HOSTS if on(host, f"ls {DATA}/units"))
+    for text in readable:
+        wait_for(f"{text} on {victim}", lambda: on(victim, f"grep -rl '{text}' {DATA} | head -n 1"))
+
+    servers.power_off([victim])
+    assert disks.contains(victim, "key.recovery"), "the search does not find a name that is not encrypted"
+    assert not [text for text in [*readable, "pgdata"] if disks.contains(victim, text)]
+
+    with disks.tang_unreachable():
+        servers.power_on([victim])
+        wait_for("the failure of Clevis", lambda: on(victim, "journalctl --boot --unit dujiang-unlock | grep Clevis"))
+        assert on(victim, f"ls {DATA}").split() == ["LOCKED"]
+
+        servers.upload("recovery-key", victim)
+        on(victim, "dujiang disk unlock --recovery-key recovery-key; rm recovery-key")
+        wait_healthy()
+
+    check_purge()
+    with Payments():
+        operate("dujiang platform failback")
+    wait_healthy()
+    payments.verify()
+
+
+def check_purge():
+    """The key of a purged application's database must leave the disk and the kernel."""
+    scope = ["--scope", "emei/loans/dev"]
+    run("dujiang", "apply", "-f", "-", stdin=SCRATCH)
+    shutil.copytree("site", "scratch", dirs_exist_ok=True)
+    Path("scratch/dujiang.yaml").write_text(SITE.replace("site", "scratch") + "database: true\n")
+    operate(f"dujiang app deploy scratch --timeout 3m {shlex.join(scope)}")
+
+    [placement, *_] = query("get", "unit", "scratch", *scope)["status"]["placement"].values()
+    host = placement["host"]
+    [key] = re.findall(r"identifier: (\w+)", on(host, f"xfs_io -r -c get_encpolicy {DATA}/units/scratch*"))
+    on(host, f"test -s {DATA}/disk-keys/{key}")
+
+    operate(f"dujiang delete application scratch --yes {shlex.join(scope)}")
+    is_destroyed = f"test ! -e {DATA}/disk-keys/{key}; xfs_io -r -c 'enckey_status {key}' {DATA} | grep Absent"
+    wait_for("the end of the key", lambda: on(host, is_destroyed))
+
+
+def pools():
+    """Three further servers become a pool. This kernel may lack Open vSwitch, so the phase sends no packet through OVN."""
+    example = (ROOT / "examples/pools.yaml").read_text()
+    Path("pools.yaml").write_text(example.replace("driver: btrfs", "driver: dir").replace("/dev/sdb", "/srv/machines"))
+
+    uplink = {"eth1": {"type": "nic", "nictype": "p2p", "name": "eth1"}}
+    names = ["cloud-1", "cloud-2", "cloud-3"]
+    for number, name in enumerate(names, 21):
+        if name not in servers.existing():
+            servers.add(name, "chengdu-1", f"10.1.0.{number}", uplink, {"security.nesting": "true"})
+            on(name, "mkdir /srv/machines")
+
+    assert bundles.setup("old", "pools", "-f", "pools.yaml") > 0
+    assert bundles.setup("old", "pools", "-f", "pools.yaml") == 0, "the second run has changed something"
+    wait_for("the members", lambda: list(query("get", "pool", "dev-chengdu")["status"]["members"]) == names)
+
+    assert on(names[0], "ovn-appctl -t /run/ovn/ovnnb_db.ctl cluster/status OVN_Northbound").count(" at ssl:") == len(names)
+    on(names[1], "! ovn-nbctl --db tcp:10.1.0.21:6641 --no-leader-only --timeout 5 show")
 
 
 def rotation():
@@ -150,12 +255,12 @@ def blackout():
     with Payments() as load:
         servers.power_off(HOSTS)
         load.stop_sending()
-        wait_for_expiry(HOSTS)
+        wait_for_expiry()
 
         # This one waits for the others for longer than its new certificates last.
         servers.power_on([SURVIVOR])
         wait_for("a new certificate", lambda: on(SURVIVOR, f"openssl x509 -checkend 0 -in {DATA}/identity/agent.pem"))
-        wait_for_expiry([SURVIVOR])
+        wait_for_expiry()
 
         servers.power_on_all()
         wait_healthy()
@@ -322,11 +427,16 @@ def wait_for_doctor():
     print(re.sub(r"^passed .*\n", "", report, flags=re.M), flush=True)
 
 
-def wait_for_expiry(hosts):
-    """Waits until the present certificates of these hosts' agents have expired."""
-    for host in hosts:
-        servers.download(host, f"{DATA}/identity/agent.pem")
-        wait_for(f"the expiry on {host}", lambda: "will expire" in run("openssl", "x509", "-checkend", "0", "-in", "agent.pem", check=False))
+def wait_for_expiry():
+    """Waits until every certificate that has been issued so far has expired."""
+    expiry = time.time() + CERTIFICATE_LIFETIME_S + 1
+    wait_for("the expiry", lambda: time.time() > expiry)
+
+
+def etcd_versions():
+    """The release series of the running members."""
+    banners = on_each(CONTROL_HOSTS, "/proc/$(pidof -s etcd)/exe --version")
+    return set(re.findall(r"etcd Version: (\d+\.\d+)", "".join(banners.values())))
 
 
 def running_versions():

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Operates the Debian package on six Incus containers with systemd and no internet access, while payments run. Needs root.
+"""Installs the offline bundle on six Incus containers with systemd and no route out, and operates them while payments run. Needs root.
 
 The test plays the operator's laptop, and the router between the data centers. With PREVIOUS_PACKAGE=FILE it upgrades from
-that release to this build, and otherwise from this build to the stand-in for the next release.
+that release to this build. Otherwise it encrypts the hosts' disks, and upgrades from this build to the stand-in for the next release.
 
 `make verify PARTS=package` runs each phase as a part. To debug, keep the containers, and repeat single phases:
 
@@ -24,11 +24,13 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import bundles
+import disks
 import phases
 import servers
 from commands import ROOT, run, wait_for
 
-SCENARIO = ["install", "outages", "upgrade", "rotation", "blackout", "repair", "restore", "region", "support"]
+SCENARIO = ["install", "outages", "upgrade", "maintenance", "rotation", "theft", "blackout", "repair", "restore", "region", "support", "pools"]
 ENV_INSIDE = "DUJIANG_TEST_NETWORK"
 
 
@@ -57,6 +59,7 @@ def destroy(work):
 
 
 def run_phases(names):
+    disks.start_tang()
     for name in names:
         print(f"\n== {name}", flush=True)
         started_at = time.monotonic()
@@ -101,6 +104,8 @@ def main():
         environment["PREVIOUS_PACKAGE"] = Path(previous).resolve()
 
     try:
+        if {"install", "push"} & set(arguments.phases):
+            bundles.build(arguments.bin, work)
         enter = ["nsenter", "--net", "--target", start_incus(work, is_kept=bool(arguments.keep))]
         return subprocess.run([*enter, Path(__file__).resolve(), arguments.bin, *arguments.phases], cwd=work, env=environment).returncode
     finally:

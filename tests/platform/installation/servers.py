@@ -1,13 +1,14 @@
-"""The servers of examples/hosts.yaml as containers, their network, and their packages."""
+"""The servers of examples/hosts.yaml as containers, and their network."""
 
 import contextlib
-import os
+import json
 import platform
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import disks
 from commands import ROOT, run, wait_for
 
 DATA_CENTERS = ["chengdu-1", "chengdu-2", "guiyang-1"]
@@ -17,8 +18,8 @@ CONTROL_HOSTS = [host for host in HOSTS if host.endswith("a")]
 CHENGDU = [host for host in HOSTS if host.startswith("chengdu")]
 CONTROL_URLS = ",".join(f"https://{ADDRESSES[host]}:7000" for host in CONTROL_HOSTS)
 DATA = "/var/lib/dujiang"
-# Mounted below /srv on every server. They stand for a package mirror and for network storage.
-SHARES = ["packages", "repository"]
+# Mounted below /srv on every server. It stands for network storage.
+REPOSITORY = Path("repository")
 
 PARTITION = """table ip partition {
   chain forward {
@@ -49,7 +50,6 @@ def upload(file, host):
 
 
 def download(host, path):
-    """Also works while the host is off."""
     incus("file", "pull", f"{host}{path}", ".")
 
 
@@ -60,10 +60,14 @@ def existing(*filters):
 def power_off(hosts):
     print(f"powering off {', '.join(hosts)}", flush=True)
     incus("stop", "--force", *hosts)
+    for host in hosts:
+        disks.unmount(host)
 
 
 def power_on(hosts):
     print(f"powering on {', '.join(hosts)}", flush=True)
+    for host in hosts:
+        disks.mount(host)
     incus("start", *hosts)
     wait_for("the network", lambda: on_each(hosts, "ip route | grep default"))
 
@@ -84,19 +88,25 @@ def regions_partitioned():
 
 
 def create():
-    """Replaces any servers by new ones, which have the package's dependencies."""
+    """Replaces any servers by new ones, which have only Debian, Python and an SSH server."""
     if old := existing():
         incus("delete", "--force", *old)
-    for share in map(Path, SHARES):
-        shutil.rmtree(share, ignore_errors=True)
-        share.mkdir()
-        share.chmod(0o777)
+    shutil.rmtree(REPOSITORY, ignore_errors=True)
+    REPOSITORY.mkdir()
+    REPOSITORY.chmod(0o777)
 
-    if not old:
+    if not Path("ssh.key").exists():
         prepare_incus()
     for host, address in ADDRESSES.items():
-        incus("create", "debian", host, stdin=f"devices: {{eth0: {{type: nic, network: {host[:-1]}, ipv4.address: {address}}}}}")
-    power_on(HOSTS)
+        add(host, host[:-1], address, disks.create(host))
+
+
+def add(host, dc, address, devices=None, config=None):
+    """Creates and starts one server, to which the laptop can sign in as root."""
+    nic = {"type": "nic", "network": dc, "ipv4.address": address}
+    incus("create", "debian", host, stdin=json.dumps({"devices": {"eth0": nic} | (devices or {}), "config": config or {}}))
+    power_on([host])
+    on(host, "mkdir -p .ssh; cat >.ssh/authorized_keys", stdin=Path("ssh.key.pub").read_text())
 
 
 def prepare_incus():
@@ -107,33 +117,10 @@ def prepare_incus():
     Path("rootfs.tar").unlink()
 
     incus("profile", "device", "add", "default", "root", "disk", "path=/", "pool=dujiang")
-    for share in SHARES:
-        incus("profile", "device", "add", "default", share, "disk", f"source={Path(share).resolve()}", f"path=/srv/{share}")
+    incus("profile", "device", "add", "default", "repository", "disk", f"source={REPOSITORY.resolve()}", "path=/srv/repository")
     for network, dc in enumerate(DATA_CENTERS, 1):
         incus("network", "create", dc, f"ipv4.address=10.{network}.0.1/24", "ipv6.address=none")
-
-
-def build_packages():
-    """Writes packages/old.deb and packages/new.deb."""
-    def build(*options):
-        return Path(run(ROOT / "scripts/package", *options, Path(shutil.which("dujiang")).parent, "packages").strip())
-
-    if previous := os.environ.get("PREVIOUS_PACKAGE"):
-        shutil.copy(previous, "packages/old.deb")
-        build().rename("packages/new.deb")
-    else:
-        build().rename("packages/old.deb")
-        build("--next").rename("packages/new.deb")
-
-
-def install_package(name):
-    """One host at a time, because they share a disk."""
-    for host in HOSTS:
-        on(host, f"nice dpkg --install /srv/packages/{name}.deb")
-
-
-def package_version(name):
-    return run("dpkg-deb", "--field", f"packages/{name}.deb", "Version").strip()
+    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "ssh.key")
 
 
 def print_diagnostics():
