@@ -163,6 +163,11 @@ impl Unit {
             .or(self.spec.version.as_deref())
     }
 
+    /// Whether the unit's primary is on `host`, and the unit has another replica to which the primary could move.
+    pub fn has_movable_primary_on(&self, host: &HostId) -> bool {
+        self.status.host_in(&self.status.home) == Some(host) && self.spec.replicas.len() > 1
+    }
+
     /// Whether the unit only receives a copy of another unit's data, and therefore has no commit of its own to lose.
     pub fn is_transfer_target(&self) -> bool {
         self.spec.slots.is_empty() && self.status.link().is_none_or(|link| !link.is_upgrade)

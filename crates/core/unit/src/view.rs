@@ -426,6 +426,8 @@ pub struct SafetyContext {
     pub replica_stats: BTreeMap<DcId, ReplicaStats>,
     /// The data centers whose agent and gateway are reporting, if known.
     pub serving: Option<Serving>,
+    /// The data centers in which the host of the unit's replica is in maintenance. Such a host may reboot at any time.
+    pub in_maintenance: BTreeSet<DcId>,
     /// The number of unfinished moves of other units that come before this unit's move. Too many concurrent moves
     /// reject a further move.
     pub active_moves: usize,

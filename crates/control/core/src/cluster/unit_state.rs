@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::cutover::CutoverStage;
+use dujiang_api::host::HostPhase;
 use dujiang_api::operation::{Move, Operation};
 use dujiang_api::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::Unit;
@@ -50,6 +51,11 @@ impl ObservedState {
         };
 
         for (dc, placement) in &unit.status.placement {
+            let host = cache.hosts.get(&placement.host);
+            if host.is_some_and(|host| host.status.phase == HostPhase::Maintenance) {
+                state.context.in_maintenance.insert(dc.clone());
+            }
+
             let Some(seen) = observed.agents.get(&placement.host) else {
                 continue;
             };

@@ -424,12 +424,9 @@ fn move_primaries(
 
     let cache = ctx.cluster.unguarded_snapshot();
     let mut local = cache.units.iter().filter(|(_, unit)| is_on(unit, host));
-    let is_primary_here = |unit: &Unit| {
-        unit.status.host_in(&unit.status.home) == Some(host) && unit.spec.replicas.len() > 1
-    };
 
-    // A move that is under way could also end on this host.
-    match local.find(|(id, unit)| is_primary_here(unit) || is_moving(ctx, id)) {
+    // A move that began before the drain could also end on this host.
+    match local.find(|(id, unit)| unit.has_movable_primary_on(host) || is_moving(ctx, id)) {
         None => Ok(Progress::Done),
         Some((id, unit)) if ctx.active_on(id).is_empty() && unit.status.phase == Phase::Serving => {
             start_move(ctx, id, unit, operation)

@@ -29,6 +29,9 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     if status.handover().is_some() {
         return Some("the unit is handing over slots".to_owned());
     }
+    if view.context.in_maintenance.contains(to) {
+        return Some(format!("the host of the replica in {to} is in maintenance"));
+    }
 
     let Some(standbys) = view.home_standbys() else {
         return Some(format!("no primary is reporting from {}", status.home));

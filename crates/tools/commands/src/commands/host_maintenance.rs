@@ -69,9 +69,14 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             let result = maintenance.maintain(host).await;
             result.map_err(|failure| {
                 let remaining = join(&hosts[index..]);
-                failure.hint(format!(
-                    "remove the cause, and run the command again for {remaining}"
-                ))
+                let mut hint =
+                    format!("remove the cause, and run the command again for {remaining}");
+
+                // The phase `maintenance` has replaced `cordoned`, so the next run would return the host to service.
+                if status.hosts[host].phase == HostPhase::Cordoned {
+                    hint = format!("{hint}; then run `dujiang host cordon {host}` again");
+                }
+                failure.hint(hint)
             })?;
         }
 
@@ -267,9 +272,7 @@ fn work_on(status: &Status, host: &HostId) -> Option<String> {
     }
 
     let mut units = status.units.values().map(|view| &view.unit);
-    let primary = units.find(|unit| {
-        unit.status.host_in(&unit.status.home) == Some(host) && unit.spec.replicas.len() > 1
-    });
+    let primary = units.find(|unit| unit.has_movable_primary_on(host));
     primary.map(|unit| format!("{host} has the primary of {} again", unit.path()))
 }
 

@@ -138,12 +138,18 @@ fn move_rejection_names_rule() {
         active_moves: MOVES_MAX,
         ..healthy.clone()
     };
+    let maintenance = |name| SafetyContext {
+        in_maintenance: [dc(name)].into(),
+        ..SafetyContext::default()
+    };
     let hosts = |a, b| safety_context(&[("a", a), ("b", b)], &[], &["a", "b"]);
     #[rustfmt::skip]
     let cases: &[(&str, SafetyContext, Option<&str>)] = &[
         ("nothing is known", SafetyContext::default(), None),
         ("healthy", healthy, None),
         ("too many move", many, Some("moves-at-once: 4 units are moving")),
+        ("the target is in maintenance", maintenance("b"), Some("target-ready: the host of the replica in b is in maintenance")),
+        ("the home is in maintenance", maintenance("a"), None),
         ("one data center serves", safety_context(&[], &[], &["b"]), Some("serving-minimum: 1 of 3")),
         ("the target is not serving", safety_context(&[], &[], &["a", "c"]), Some("serving-minimum: b is not serving")),
         ("more clients than free connections", safety_context(&[], &[("a", clients(60)), ("b", clients(40))], &["a", "b"]), Some("capacity: 60 clients")),
