@@ -26,6 +26,9 @@ async fn machine_restarts_elsewhere_only_after_its_host_is_fenced() {
     make_cloud(&server).await;
     let image = json!({"spec": {"type": "virtual-machine"}});
     server.put("/v1/images/server", &image).await;
+    let mut zone = server.get("/v1/zones/dev-test").await;
+    zone["spec"]["images"] = json!(["linux", "server"]);
+    server.put("/v1/zones/dev-test", &zone).await;
     fake_incus::add_pool(&server, "dev-test").await;
 
     let engine = Engine::connect(&server).await;

@@ -19,6 +19,7 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::accounts::CREDENTIAL_PREFIXES;
 use dujiang_control_core::audit::resume_audit_log;
 use dujiang_control_core::cache::RESTORE_KEY;
+use dujiang_iaas::kinds::{PoolMemberState, PoolSpec};
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::offline::OfflineRecords;
@@ -121,6 +122,15 @@ fn convert(
             unit.status = mark_stale(&unit.spec, &unit.status, reason, restored.at);
             records.encode(&unit)
         }
+        // A fenced host may have been powered on since the backup, so an operator must confirm each fence again.
+        Some((PoolSpec::PLURAL, _)) => {
+            let mut pool = records.decode::<PoolSpec>(entry)?;
+            let members = pool.status.members.values_mut();
+            for state in members.filter(|state| **state == PoolMemberState::Fenced) {
+                *state = PoolMemberState::Offline;
+            }
+            records.encode(&pool)
+        }
         Some((OperationSpec::PLURAL, _)) => match records.decode::<OperationSpec>(entry) {
             Ok(mut operation) if !operation.status.state.is_finished() => {
                 operation.status.fail(
@@ -165,6 +175,11 @@ mod tests {
         unit.status.phase = Phase::Serving;
         unit.status.epoch = Epoch(7);
 
+        let incus = json!({"url": "https://10.0.0.1", "fingerprint": "", "storage_pool": "ceph"});
+        let pool = json!({"apiVersion": "dujiang/v1", "kind": "Pool", "metadata": {"name": "dev"},
+            "spec": {"zone": "dev-test", "data_center": "a", "address_range": "10.0.1.0/24", "incus": incus},
+            "status": {"members": {"node1": "fenced", "node2": "online"}}});
+
         let entry = |key, value: Value| BackupEntry {
             key,
             revision,
@@ -173,6 +188,7 @@ mod tests {
         let mut backup = vec![
             entry(unit.key(), json!(unit)),
             entry(running.key(), json!(running)),
+            entry("pools/dev".to_owned(), pool),
         ];
         backup.extend(
             CREDENTIAL_PREFIXES
@@ -206,9 +222,14 @@ mod tests {
         assert!(store.keys().eq([
             "operations/move-1",
             "operations/restore-1",
+            "pools/dev",
             RESTORE_KEY,
             "units/unit-1"
         ]));
+
+        let pool: Value = serde_json::from_slice(&store["pools/dev"]).unwrap();
+        let members = json!({"node1": "offline", "node2": "online"});
+        assert_eq!(pool["status"]["members"], members);
 
         let unit: Unit = serde_json::from_slice(&store["units/unit-1"]).unwrap();
         assert_eq!(
