@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use variant_ssl::ssl::{ErrorCode, Ssl, SslContext, SslStream};
@@ -14,10 +15,7 @@ use variant_ssl::ssl::{ErrorCode, Ssl, SslContext, SslStream};
 /// The largest plaintext of a TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 /// How long a client may refuse to read before its connection is closed.
-const STALL_MAX: Timespec = Timespec {
-    tv_sec: 60,
-    tv_nsec: 0,
-};
+const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The bytes that were read from one side and not yet written to the other side.
 #[derive(Default)]
@@ -76,8 +74,12 @@ pub(crate) fn run(
 
     let mut requests = Direction::default();
     let mut responses = Direction::default();
+    let mut sent_at = Instant::now();
     loop {
         let has_sent = responses.advance(&mut plaintext, &mut tls)?;
+        if has_sent {
+            sent_at = Instant::now();
+        }
         if responses.has_ended {
             return tls.shutdown().map(drop).map_err(io::Error::other);
         }
@@ -98,7 +100,11 @@ pub(crate) fn run(
         if !has_sent && !has_received {
             let for_client = interest(&requests, &responses);
             let for_parent = interest(&responses, &requests);
-            wait(tls.get_ref(), for_client, &plaintext, for_parent)?;
+
+            // While a response is pending, the relay does not see the parent close its stream. The deadline is fixed, so
+            // that a client which never reads cannot extend the connection by sending single bytes.
+            let deadline = (!responses.pending.is_empty()).then(|| sent_at + STALL_MAX);
+            wait(tls.get_ref(), for_client, &plaintext, for_parent, deadline)?;
         }
     }
 }
@@ -113,7 +119,7 @@ fn handshake(tls: &mut SslStream<TcpStream>, plaintext: &UnixStream) -> io::Resu
         };
 
         // The parent has seen no request yet, so it writes only when it gives up.
-        if wait(tls.get_ref(), needed, plaintext, PollFlags::IN)? {
+        if wait(tls.get_ref(), needed, plaintext, PollFlags::IN, None)? {
             return Err(ErrorKind::TimedOut.into());
         }
     }
@@ -127,12 +133,13 @@ fn interest(incoming: &Direction, outgoing: &Direction) -> PollFlags {
     flags
 }
 
-/// Waits for an event on either socket, and returns whether the parent's socket has one.
+/// Waits for an event on either socket, and returns whether the parent's socket has one. Fails at the `deadline`.
 fn wait(
     client: &TcpStream,
     for_client: PollFlags,
     parent: &UnixStream,
     for_parent: PollFlags,
+    deadline: Option<Instant>,
 ) -> io::Result<bool> {
     // A closed socket reports an event whatever is asked for, so a socket without interest must be left out.
     let mut sockets: Vec<PollFd<'_>> = [(parent.as_fd(), for_parent), (client.as_fd(), for_client)]
@@ -141,8 +148,11 @@ fn wait(
         .map(|(socket, flags)| PollFd::from_borrowed_fd(socket, flags))
         .collect();
 
-    let timeout = for_client.contains(PollFlags::OUT).then_some(&STALL_MAX);
-    if rustix::io::retry_on_intr(|| poll(&mut sockets, timeout))? == 0 {
+    let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    let timeout = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
+    if remaining == Some(Duration::ZERO)
+        || rustix::io::retry_on_intr(|| poll(&mut sockets, timeout.as_ref()))? == 0
+    {
         return Err(ErrorKind::TimedOut.into());
     }
 
