@@ -3,7 +3,7 @@
 //! On a host without encryption, these functions create no key, and erasing only deletes.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -89,13 +89,9 @@ pub(crate) fn finish_erasures(data: &Path) -> io::Result<()> {
             continue;
         };
 
-        // ext4 overwrites a file's blocks in place. Deleting the file alone would leave the key on the disk.
         let key_file = keys_dir(data).join(identifier);
-        if let Some(mut file) = files::if_exists(OpenOptions::new().write(true).open(&key_file))? {
-            file.write_all(&[0; KEY_BYTES])?;
-            file.sync_all()?;
-            files::remove_file(&key_file)?;
-        }
+        overwrite(&key_file)?;
+        files::remove_file(&key_file)?;
 
         files::remove_dir(&dir)?;
         // After a reboot, the kernel does not have the key.
@@ -106,6 +102,18 @@ pub(crate) fn finish_erasures(data: &Path) -> io::Result<()> {
     }
 
     Ok(())
+}
+
+/// Fills a key's file with zeros, if the file exists. ext4 overwrites a file's blocks in place, whereas deleting the file
+/// would leave the key on the disk.
+pub(super) fn overwrite(path: &Path) -> io::Result<()> {
+    let Some(mut file) = files::if_exists(OpenOptions::new().write(true).open(path))? else {
+        return Ok(());
+    };
+
+    let mut zeros = io::Read::take(io::repeat(0), file.metadata()?.len());
+    io::copy(&mut zeros, &mut file)?;
+    file.sync_all()
 }
 
 /// The directories of replicas, caches and members that hold files without encryption.

@@ -8,7 +8,7 @@ use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{Recipient, SealingKey};
 use dujiang_service::files;
 
-use super::directories::{KEY_BYTES, PARENTS, keys_dir, new_key};
+use super::directories::{KEY_BYTES, PARENTS, keys_dir, new_key, overwrite};
 use super::engines;
 
 const BOUND_KEY_FILE: &str = "key.jwe";
@@ -134,6 +134,44 @@ impl EncryptedDisk {
             (None, None) => unbind(&bound)?,
         };
         self.mount(&key)
+    }
+
+    /// Whether the host has a disk key, even if its data is locked now.
+    pub fn exists(&self) -> bool {
+        self.backing.join(BOUND_KEY_FILE).exists()
+    }
+
+    /// Irreversibly destroys the disk key, and deletes all data. The data directory is then empty and not encrypted.
+    pub fn destroy(&self) -> Result<(), EncryptionError> {
+        for name in [RECOVERY_KEY_FILE, BOUND_KEY_FILE] {
+            overwrite(&self.backing.join(name))?;
+        }
+
+        // The caller may still hold a lock file in the data directory.
+        let host = self.backing.join("host");
+        if is_same_directory(&host, &self.data)? {
+            let options = ["--lazy", "--recursive"];
+            engines::run("umount", &options, &[&self.data], &[])?;
+        }
+        for parent in PARENTS {
+            let mounted = host.join(parent);
+            if files::if_exists(is_same_directory(&self.backing.join(parent), &mounted))?
+                == Some(true)
+            {
+                engines::run("umount", &["--lazy"], &[&mounted], &[])?;
+            }
+        }
+
+        files::remove_file(&self.data.join(LOCKED_FILE))?;
+        for entry in fs::read_dir(&self.backing)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                files::remove_dir(&path)?;
+            } else {
+                files::remove_file(&path)?;
+            }
+        }
+        Ok(())
     }
 
     fn create_directories(&self) -> Result<(), EncryptionError> {
