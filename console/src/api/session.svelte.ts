@@ -56,11 +56,15 @@ class SessionStore {
     location.assign(redirect.url);
   }
 
-  /** Handles the OIDC callback. Rejects a `state` that this browser did not send. */
-  async completeOidc(callback: URLSearchParams): Promise<void> {
+  /**
+   * Handles the OIDC callback that has arrived at `path`. Rejects a `state` that this browser did not send, and the callback
+   * of another provider than the one at which the sign-in began, because the server would hand the code to the wrong provider.
+   */
+  async completeOidc(path: string, callback: URLSearchParams): Promise<void> {
     const pending = JSON.parse(sessionStorage.getItem(OIDC_STATE_KEY) ?? '{}') as Partial<OidcRedirect> & { tenant?: string };
     sessionStorage.removeItem(OIDC_STATE_KEY);
-    if (!pending.state || callback.get('state') !== pending.state) {
+    const expectedPath = pending.tenant ? `/signed-in/${pending.tenant}` : '/signed-in';
+    if (!pending.state || callback.get('state') !== pending.state || path !== expectedPath) {
       throw new ApiError({ code: 'console.oidc_state_mismatch', title: '', status: 0 });
     }
     const code = callback.get('code');

@@ -26,12 +26,12 @@
 
   onMount(async () => {
     if (session.current) return;
-    if (route.path === '/signed-in') {
-      const callback = route.query;
+    if (route.path.startsWith('/signed-in')) {
+      const { path, query } = route;
       // Removes the authorization code from the browser history.
       history.replaceState(null, '', '/');
       navigate('/');
-      await mutation.run(() => session.completeOidc(callback));
+      await mutation.run(() => session.completeOidc(path, query));
       if (session.current) return;
     }
     // OIDC is optional; password sign-in remains available.

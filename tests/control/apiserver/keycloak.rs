@@ -49,7 +49,7 @@ fn realm(console: SocketAddr) -> Value {
         "clients": [{
             "clientId": "dujiang",
             "publicClient": true,
-            "redirectUris": [format!("http://{console}/signed-in")],
+            "redirectUris": [format!("http://{console}/signed-in/emei")],
             "protocolMappers": [{"name": "amr", "protocol": "openid-connect", "protocolMapper": "oidc-amr-mapper",
                 "config": {"id.token.claim": "true"}}],
         }],

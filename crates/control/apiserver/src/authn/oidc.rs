@@ -15,7 +15,7 @@ use dujiang_api::config::OidcConfig;
 use dujiang_pki::{Identity, external_http_client};
 use dujiang_service::lock;
 use jsonwebtoken::jwk::JwkSet;
-use reqwest::{Client, Url};
+use reqwest::{Client, RequestBuilder, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -26,8 +26,8 @@ use super::{id_token, sessions};
 pub(crate) const TENANTS: &str = "tenants";
 /// The values of the claim `amr` (RFC 8176) that stand for a second factor.
 const SECOND_FACTOR_METHODS: [&str; 5] = ["mfa", "otp", "hwk", "sc", "sms"];
-/// The console's path to which the OpenID Connect provider redirects the browser after a login.
-const REDIRECT_PATH: &str = "/signed-in";
+/// The largest response that the control server reads from a provider.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// How long the control server waits for each response from the OpenID Connect provider.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the provider's discovery document is cached. Without the cache, every anonymous login request would cause a
@@ -48,6 +48,12 @@ pub(crate) enum Error {
     Ca(#[from] dujiang_pki::Error),
     #[error("request to the provider failed")]
     Response(#[from] reqwest::Error),
+    #[error("the provider's response is larger than {RESPONSE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("the provider's response is not the expected JSON")]
+    Json(#[from] serde_json::Error),
+    #[error("the endpoint {0:?} is not on the server of the tenant's issuer")]
+    ForeignEndpoint(String),
     #[error("{0:?} is not a URL")]
     Url(String),
     #[error("the discovery document names a different issuer, {0:?}")]
@@ -125,6 +131,21 @@ struct Endpoints {
     jwks_uri: String,
 }
 
+impl Endpoints {
+    /// Checks that the endpoints which the control server calls are on the issuer's server. A tenant's provider could
+    /// otherwise make the control server send requests to any internal address.
+    fn check_origin(&self) -> Result<(), Error> {
+        let origin = parse_url(&self.issuer)?.origin();
+        for endpoint in [&self.token_endpoint, &self.jwks_uri] {
+            if parse_url(endpoint)?.origin() != origin {
+                return Err(Error::ForeignEndpoint(endpoint.clone()));
+            }
+        }
+
+        Ok(())
+    }
+}
+
 /// The OpenID Connect provider's endpoints as last fetched, with the time and the configuration for which they were
 /// fetched.
 #[derive(Debug)]
@@ -157,7 +178,11 @@ impl OidcClient {
 
     /// Starts an OpenID Connect login: builds the provider's authorization URL with a new random state, nonce and PKCE
     /// verifier. May fetch the provider's discovery document. The server stores nothing about the login.
-    pub(crate) async fn redirect(&self, config: &OidcConfig) -> Result<OidcRedirect, Error> {
+    pub(crate) async fn redirect(
+        &self,
+        config: &OidcConfig,
+        tenant: Option<&str>,
+    ) -> Result<OidcRedirect, Error> {
         let endpoints = self.endpoints(&self.client(config)?, config).await?;
         let mut url = parse_url(&endpoints.authorization_endpoint)?;
         let [state, verifier, nonce] = [(); 3].map(|()| sessions::new_token());
@@ -165,13 +190,7 @@ impl OidcClient {
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", &config.client_id),
-            (
-                "redirect_uri",
-                &format!(
-                    "{}{REDIRECT_PATH}",
-                    config.console_url.trim_end_matches('/')
-                ),
-            ),
+            ("redirect_uri", &redirect_uri(config, tenant)),
             ("scope", "openid profile email"),
             ("state", &state),
             ("nonce", &nonce),
@@ -198,16 +217,15 @@ impl OidcClient {
     ) -> Result<OidcIdentity, Error> {
         let client = self.client(config)?;
         let endpoints = self.endpoints(&client, config).await?;
+        let tenant = callback.tenant.as_deref();
+        if tenant.is_some() {
+            endpoints.check_origin()?;
+        }
+
         let form = [
             ("grant_type", "authorization_code"),
             ("code", &callback.code),
-            (
-                "redirect_uri",
-                &format!(
-                    "{}{REDIRECT_PATH}",
-                    config.console_url.trim_end_matches('/')
-                ),
-            ),
+            ("redirect_uri", &redirect_uri(config, tenant)),
             ("client_id", &config.client_id),
             ("code_verifier", &callback.verifier),
         ];
@@ -223,8 +241,8 @@ impl OidcClient {
             );
         }
 
-        let tokens: Tokens = request.send().await?.error_for_status()?.json().await?;
-        let keys: JwkSet = get(&client, &endpoints.jwks_uri).await?;
+        let tokens: Tokens = fetch(request).await?;
+        let keys: JwkSet = fetch(client.get(parse_url(&endpoints.jwks_uri)?)).await?;
         let claims = id_token::verify(&tokens.id_token, &keys, &config.issuer, &config.client_id)?;
         if claims.nonce.as_ref() != Some(&callback.nonce) {
             return Err(Error::Nonce);
@@ -272,7 +290,7 @@ impl OidcClient {
             "{}/.well-known/openid-configuration",
             config.issuer.trim_end_matches('/')
         );
-        let endpoints: Endpoints = get(client, &url).await?;
+        let endpoints: Endpoints = fetch(client.get(parse_url(&url)?)).await?;
         if endpoints.issuer != config.issuer {
             return Err(Error::Issuer(endpoints.issuer));
         }
@@ -316,14 +334,30 @@ fn form_encode(text: &str) -> String {
     query.unwrap_or_default()
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, Error> {
-    Ok(client
-        .get(parse_url(url)?)
-        .send()
-        .await?
-        .error_for_status()?
-        .json()
-        .await?)
+/// The console's URL to which a provider redirects the browser after a login.
+///
+/// Each provider has a URL of its own (RFC 9700, section 4.4.2.2), so that the console can tell which provider has issued
+/// a code. Otherwise a tenant's provider could send the browser on to the platform's provider, and the console would then
+/// hand the platform's code to the tenant's provider.
+fn redirect_uri(config: &OidcConfig, tenant: Option<&str>) -> String {
+    let console = config.console_url.trim_end_matches('/');
+    match tenant {
+        Some(tenant) => format!("{console}/signed-in/{tenant}"),
+        None => format!("{console}/signed-in"),
+    }
+}
+
+async fn fetch<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Error> {
+    let mut response = request.send().await?.error_for_status()?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(Error::TooLarge);
+        }
+    }
+
+    Ok(serde_json::from_slice(&body)?)
 }
 
 #[cfg(test)]
@@ -358,9 +392,44 @@ mod tests {
             serde_json::from_value(config).unwrap()
         };
         for (client, times) in [("one", 1), ("one", 1), ("another", 2)] {
-            provider.redirect(&config(client)).await.unwrap();
+            provider.redirect(&config(client), None).await.unwrap();
             assert_eq!(requests.load(Ordering::Relaxed), times, "{client}");
         }
+    }
+
+    #[tokio::test]
+    async fn hostile_provider_of_a_tenant_is_contained() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let origin = format!("http://{}", listener.local_addr().unwrap());
+        let metadata = json!({"issuer": format!("{origin}/internal"), "authorization_endpoint": origin,
+            "token_endpoint": "http://127.0.0.1:2379/v3/kv/put", "jwks_uri": origin});
+        let routes = Router::new()
+            .route(
+                "/internal/.well-known/openid-configuration",
+                axum::routing::get(Json(metadata)),
+            )
+            .fallback(async || " ".repeat(2 * RESPONSE_BYTES_MAX));
+        tokio::spawn(axum::serve(listener, routes).into_future());
+
+        let client = OidcClient::new(TestCa::default().identity("control"));
+        let config = |realm: &str| -> OidcConfig {
+            let config = json!({"issuer": format!("{origin}/{realm}"), "client_id": "c", "console_url": "http://w"});
+            serde_json::from_value(config).unwrap()
+        };
+
+        let large = client.redirect(&config("large"), Some("emei")).await;
+        assert!(matches!(large, Err(Error::TooLarge)), "{large:?}");
+
+        let started = client.redirect(&config("internal"), Some("emei")).await;
+        assert!(started.unwrap().url.contains("%2Fsigned-in%2Femei&"));
+
+        let callback = json!({"code": "c", "verifier": "v", "nonce": "n", "tenant": "emei"});
+        let callback = serde_json::from_value(callback).unwrap();
+        let completed = client.exchange(&config("internal"), &callback).await;
+        assert!(
+            matches!(completed, Err(Error::ForeignEndpoint(_))),
+            "{completed:?}"
+        );
     }
 
     #[test]

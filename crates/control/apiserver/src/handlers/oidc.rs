@@ -42,8 +42,9 @@ pub(super) async fn start(
     State(app): State<App>,
     Query(query): Query<ProviderQuery>,
 ) -> ApiResult<axum::Json<OidcRedirect>> {
-    let config = load_config(&app, query.tenant.as_deref()).await?;
-    let redirect = app.oidc.redirect(&config).await;
+    let tenant = query.tenant.as_deref();
+    let config = load_config(&app, tenant).await?;
+    let redirect = app.oidc.redirect(&config, tenant).await;
     Ok(axum::Json(redirect.map_err(|error| unavailable(&error))?))
 }
 
