@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
+use crate::archive::{download_backup, restore_from};
 use crate::workflows::faults::{Case, cases};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -228,6 +229,45 @@ async fn each_administrator_keeps_to_one_duty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn service_token_gives_nobody_a_second_duty() {
+    let (server, console) = start(TestServer::with_platform().await).await;
+    let sun = signed_in(&server, console, "sun", &["administrator"]).await;
+    for (name, role) in [("collector", "auditor"), ("ci", "operator")] {
+        let account = json!({"roles": [role], "service": true});
+        server.put(&format!("/v1/users/{name}"), &account).await;
+    }
+
+    let earlier = create_token(&sun, "collector").await;
+    let read_audit = || status_of(sun.with_token(&earlier, Method::GET, "/v1/audit"));
+    assert_eq!(read_audit().await, 200);
+
+    secure(&server, json!({"separate_duties": true})).await;
+    assert_eq!(read_audit().await, 403);
+
+    let request = sun.request(Method::POST, "/v1/users/collector/tokens");
+    assert_eq!(status_of(request.json(&json!({"ttl_s": 60}))).await, 403);
+    create_token(&sun, "ci").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administrator_with_one_duty_can_request_a_certificate() {
+    let server = TestServer::with_platform().await;
+    create_user(&server, "sun", &["administrator"]).await;
+    create_user(&server, "li", &["operator"]).await;
+    secure(&server, json!({"separate_duties": true})).await;
+
+    for (name, is_permitted) in [("sun", true), ("li", false)] {
+        let key = SigningRequest::new().unwrap();
+        let params = json!({"operator": name, "days": 1, "request": key.pem()});
+        let spec = json!({"type": "certify-operator", "params": params});
+        let request =
+            server.request_as(&format!("operator/{name}"), Method::POST, "/v1/operations");
+        let status = status_of(request.json(&spec)).await;
+        assert_eq!(status, if is_permitted { 202 } else { 403 }, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tenant_manages_only_its_own_service_accounts() {
     let (server, console) = start(TestServer::with_platform().await).await;
     make_cloud(&server).await;
@@ -266,8 +306,8 @@ fn sequence_numbers(mut stream: &str) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn siem_gets_every_entry_despite_a_broken_connection() {
-    let server = TestServer::with_platform().await;
+async fn siem_gets_every_entry_despite_a_broken_connection_and_a_restore() {
+    let mut server = TestServer::with_platform().await;
     let ca = TestCa::new("siem");
     let key = SigningRequest::new().unwrap();
     let names = ["localhost".to_owned()];
@@ -284,16 +324,17 @@ async fn siem_gets_every_entry_despite_a_broken_connection() {
         .unwrap()
         .acceptor();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let receive = async |closes_in_order: bool| {
+    let try_receive = async |closes_in_order: bool| {
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut stream = acceptor.accept(tcp).await.unwrap();
+        let mut stream = acceptor.accept(tcp).await.ok()?;
         let mut text = String::new();
-        stream.read_to_string(&mut text).await.unwrap();
+        stream.read_to_string(&mut text).await.ok()?;
         if !closes_in_order {
             stream.get_ref().0.set_zero_linger().unwrap();
         }
-        sequence_numbers(&text)
+        Some(sequence_numbers(&text))
     };
+    let receive = async |closes_in_order| try_receive(closes_in_order).await.unwrap();
 
     let siem = SiemSettings {
         host: "localhost".to_owned(),
@@ -311,6 +352,26 @@ async fn siem_gets_every_entry_despite_a_broken_connection() {
 
     create_user(&server, "li", &["operator"]).await;
     assert_eq!(receive(true).await, [newest.unwrap() + 1]);
+
+    // A batch that the restore has interrupted arrives again, so the test reads until it meets the expected entry.
+    let receive_newest = async |server: &TestServer| {
+        let newest = server.get("/v1/audit").await["items"][0]["seq"].as_u64();
+        loop {
+            let Some(batch) = try_receive(true).await else {
+                continue;
+            };
+            if batch.contains(&newest.unwrap()) {
+                break;
+            }
+        }
+    };
+
+    let backup = download_backup(&server).await;
+    restore_from(&mut server, &backup).await;
+    receive_newest(&server).await;
+
+    server.put(SETTINGS, &json!({"spec": {}})).await;
+    receive_newest(&server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,6 +61,35 @@ fn read_error(error: dujiang_store::Error) -> ApiError {
     }
 }
 
+/// Returns a sequence number above `seq` such that no entry lies between the two numbers, and that is in the block of the
+/// next entry. `None` if neither the store nor the archive has a later entry.
+pub(crate) async fn next_block(cluster: &Cluster, seq: u64) -> ApiResult<Option<u64>> {
+    let listing = cluster.store().list(PREFIX).await?;
+    let stored = listing.entries.iter();
+    let mut candidates: Vec<u64> = stored
+        .filter_map(|entry| entry.key[PREFIX.len()..].parse().ok())
+        .collect();
+
+    // The archive is read second, because entries move from the store to the archive.
+    if let Some(archive) = archive::open_if_needed(cluster, COLLECTION.name, None).await? {
+        let ends = archived_block_ends(&archive).await?.into_iter();
+        let later = ends.filter(|end| *end > seq);
+        candidates.extend(later.map(|end| (end - end % BLOCK).max(seq + 1)));
+    }
+
+    Ok(candidates.into_iter().filter(|next| *next > seq).min())
+}
+
+/// The last sequence number of each archived block.
+async fn archived_block_ends(archive: &Archive) -> ApiResult<Vec<u64>> {
+    let names = archive.list(COLLECTION.name).await?;
+    let blocks = names.iter().filter_map(|name| name.parse::<u64>().ok());
+
+    Ok(blocks
+        .filter_map(|block| block.checked_mul(BLOCK)?.checked_add(BLOCK - 1))
+        .collect())
+}
+
 /// A search of the audit log, in the store and in the archive, from newer entries to older ones. It finds only entries
 /// that the caller may see.
 pub(crate) struct Search<'a> {
@@ -204,12 +233,7 @@ impl Search<'_> {
 
         let archive = archive::open_if_needed(self.cluster, COLLECTION.name, self.period).await?;
         if let Some(archive) = &archive {
-            for name in archive.list(COLLECTION.name).await? {
-                let block = name.parse::<u64>().ok();
-                ends.extend(
-                    block.and_then(|block| block.checked_mul(BLOCK)?.checked_add(BLOCK - 1)),
-                );
-            }
+            ends.extend(archived_block_ends(archive).await?);
         }
 
         Ok(History { archive, ends })

@@ -55,7 +55,6 @@ pub(crate) async fn plan(
     };
 
     let roles = parse_roles(name, roles)?;
-    check_security_roles(cluster, &roles, *disabled)?;
     let new_roles = format!(
         "{}{}",
         join(&roles),
@@ -68,7 +67,9 @@ pub(crate) async fn plan(
         return Err(conflict_error(cluster, name).await?);
     }
 
-    check_scopes(cluster, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
+    let old_roles = old.as_ref().map(|old| &old.value.roles);
+    check_security_roles(cluster, &roles, old_roles, *disabled)?;
+    check_scopes(cluster, &roles, old_roles).await?;
     if let Some(Stored {
         value: user,
         revision,
@@ -154,10 +155,17 @@ fn parse_roles(name: &str, roles: &BTreeSet<String>) -> ApiResult<BTreeSet<Grant
 fn check_security_roles(
     cluster: &Cluster,
     roles: &BTreeSet<Grant>,
+    old_roles: Option<&BTreeSet<Grant>>,
     is_disabled: bool,
 ) -> ApiResult<()> {
-    let is_new_role = |grant: &Grant| grant.role == Role::SecurityAdministrator;
-    if roles.iter().any(is_new_role) && cluster.is_platform_upgrading() {
+    let has_new_role = |grants: &BTreeSet<Grant>| {
+        let mut roles = grants.iter().map(|grant| grant.role);
+        roles.any(|role| role == Role::SecurityAdministrator)
+    };
+    if has_new_role(roles)
+        && !old_roles.is_some_and(has_new_role)
+        && cluster.is_platform_upgrading()
+    {
         let detail = "a security administrator cannot be appointed during an upgrade; finalize the upgrade first";
         return Err(ApiError::new(Code::Rejected, detail));
     }

@@ -86,9 +86,11 @@ impl Credential for Presented {
         let Some(current) = sessions::lookup(store, &opened.token, Timestamp::now()).await? else {
             return Ok(true);
         };
+        let cache = cluster.unguarded_snapshot();
+        let security = &cache.settings().security;
         Ok(current.user.value.roles != opened.user.value.roles
             || restrictions::must_enroll(cluster, &current)
-            || current.refusal(store).await?.is_some())
+            || current.refusal(store, security).await?.is_some())
     }
 }
 
@@ -133,7 +135,8 @@ pub(crate) async fn authenticate(
     let interactive = sessions::is_interactive(&parts.headers);
     let active = sessions::find(store, token, interactive, Timestamp::now()).await?;
     let active = active.ok_or_else(no_session)?;
-    let refusal = active.refusal(store).await?;
+    let cache = cluster.unguarded_snapshot();
+    let refusal = active.refusal(store, &cache.settings().security).await?;
     let forwarded_for = if is_forwarded {
         parts.headers.get(proxy::FROM)
     } else {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use cookie::{Cookie, SameSite};
 use data_encoding::HEXLOWER;
-use dujiang_access::Grant;
+use dujiang_access::{Grant, duty};
+use dujiang_api::security::SecuritySettings;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::codec::{self, Stored};
@@ -98,9 +99,14 @@ pub(crate) enum Creator {
 
 impl Scope {
     /// Returns the reason why this token of `user` no longer works, with the remedy, or `None` if the token is usable.
-    /// A service account's token stops working when its creator's access ends. Other tokens do not depend on their
-    /// creator.
-    pub(crate) async fn refusal(&self, store: &dyn Store, user: &User) -> Result<Option<String>> {
+    /// A service account's token stops working when its creator's access ends, or if the token would give its creator a
+    /// second duty while the duties are separated. Other tokens do not depend on their creator.
+    pub(crate) async fn refusal(
+        &self,
+        store: &dyn Store,
+        user: &User,
+        security: &SecuritySettings,
+    ) -> Result<Option<String>> {
         if !user.service {
             return Ok(None);
         }
@@ -114,6 +120,16 @@ impl Scope {
         if let Err(ended) = checked {
             return Ok(Some(format!(
                 "the token ended with its creator's access: {ended}; replace it with `dujiang user token create`"
+            )));
+        }
+
+        if security.separates_duties()
+            && let Ok(account) = &account
+            && let Err(conflict) = duty::check(&(&account.roles | &self.roles))
+        {
+            return Ok(Some(format!(
+                "the token would give {} a second duty: {conflict}; a person with the token's duty must create the token",
+                self.created_by
             )));
         }
 
@@ -154,9 +170,13 @@ impl ActiveSession {
 
     /// Returns the reason why this API token no longer works, or `None` for a usable token or a login session. See
     /// [`Scope::refusal`].
-    pub(crate) async fn refusal(&self, store: &dyn Store) -> Result<Option<String>> {
+    pub(crate) async fn refusal(
+        &self,
+        store: &dyn Store,
+        security: &SecuritySettings,
+    ) -> Result<Option<String>> {
         match &self.session.scope {
-            Some(scope) => scope.refusal(store, &self.user.value).await,
+            Some(scope) => scope.refusal(store, &self.user.value, security).await,
             None => Ok(None),
         }
     }

@@ -174,7 +174,9 @@ async fn to_response(app: &App, user: &User, token: Token) -> ApiResult<AccessTo
     let scope = session
         .scope
         .ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
-    let refusal = scope.refusal(&**app.store(), user).await?;
+    let cache = app.unguarded_snapshot();
+    let security = &cache.settings().security;
+    let refusal = scope.refusal(&**app.store(), user, security).await?;
 
     Ok(AccessToken {
         id,

@@ -3,7 +3,7 @@
 //! The certificate always has the requester's name, because a second identity would defeat four-eyes approval. An
 //! operator certificate permits more than any role does, so the approver must use an operator certificate too.
 
-use dujiang_access::Action;
+use dujiang_access::{Action, Role};
 use dujiang_api::operation::{CertifyOperator, Operation};
 use dujiang_api::protocol::Certificate;
 use dujiang_control_core::Cluster;
@@ -38,7 +38,7 @@ impl Workflow for CertifyOperatorWorkflow {
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "sign").point_of_no_return()];
     const EXECUTION: Execution = Execution::Inline;
-    const ACTION: Option<Action> = Some(Action::UsersWrite);
+    const ACTION: Option<Action> = Some(Action::OperatorsRenew);
     const EVIDENCE: bool = false;
 
     async fn admit(
@@ -56,6 +56,14 @@ impl Workflow for CertifyOperatorWorkflow {
                 "you are {}; {operator} must request their own certificate",
                 caller.name
             );
+            return Err(ApiError::new(Code::Forbidden, detail));
+        }
+
+        // The permission `users.write` would not do, because the separation of duties takes it from the administrator.
+        let requesters = [Role::Administrator, Role::SecurityAdministrator];
+        let holds = |role: Role| caller.grants.contains(&role.into());
+        if !ctx.is_approval && !requesters.into_iter().any(holds) {
+            let detail = "only an administrator or a security administrator can request an operator certificate";
             return Err(ApiError::new(Code::Forbidden, detail));
         }
 

@@ -76,6 +76,14 @@ impl IssueToken {
             creator: user.service.then_some(creator),
         };
 
+        let cache = cluster.unguarded_snapshot();
+        let security = &cache.settings().security;
+        if security.separates_duties()
+            && let Some(reason) = scope.refusal(store, &user, security).await?
+        {
+            return Err(ApiError::new(Code::Forbidden, reason));
+        }
+
         Ok(sessions::issue(
             store,
             name,

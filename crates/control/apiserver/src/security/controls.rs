@@ -232,7 +232,6 @@ fn separation(facts: &Facts, security: &SecuritySettings) -> Finding {
         );
     }
 
-    // Without an approver, the administrator alone could join a control host, and so obtain the CA keys.
     let mut holders = Vec::new();
     for role in [
         Role::Administrator,
@@ -256,12 +255,24 @@ fn separation(facts: &Facts, security: &SecuritySettings) -> Finding {
                 "create the account with `dujiang user create`, and let its owner sign in",
             );
         }
-        holders.push(names(&people));
+        holders.push(people);
+    }
+
+    // Without another person's approval, the administrator could join a control host, and so obtain the CA keys.
+    if let [person] = holders[0][..]
+        && holders[3] == [person]
+    {
+        return SEPARATION.failed(
+            format!("{person} is the only administrator and the only approver, and so works without approvals"),
+            "give the role approver to another person",
+        );
     }
 
     SEPARATION.passed(format!(
         "system: {}; security: {}; audit: {}",
-        holders[0], holders[1], holders[2]
+        names(&holders[0]),
+        names(&holders[1]),
+        names(&holders[2])
     ))
 }
 
@@ -378,7 +389,9 @@ fn forwarding(facts: &Facts, security: &SecuritySettings) -> Finding {
     };
     let receiver = receiver_name(siem);
     let cursor = facts.cursor.as_ref();
-    let Some(cursor) = cursor.filter(|cursor| cursor.receiver == receiver) else {
+    let delivered = cursor.and_then(|cursor| cursor.delivered.as_ref());
+    let delivered = delivered.filter(|delivered| receiver_name(&delivered.siem) == receiver);
+    let Some((cursor, delivered)) = cursor.zip(delivered) else {
         return SIEM.failed(format!("{receiver} has received nothing yet"), REMEDY);
     };
 
@@ -390,8 +403,8 @@ fn forwarding(facts: &Facts, security: &SecuritySettings) -> Finding {
         )
     } else {
         SIEM.passed(format!(
-            "{receiver} has received the audit log up to entry {}",
-            cursor.seq
+            "{receiver} has received the audit log from entry {} to entry {}",
+            delivered.first, cursor.seq
         ))
     }
 }

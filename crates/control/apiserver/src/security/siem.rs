@@ -17,7 +17,7 @@ use dujiang_access::cef;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::security::SiemSettings;
 use dujiang_control_core::audit::HEAD_KEY;
-use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::codec;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, visibility::Visibility};
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::audit_history::Search;
+use crate::audit_history::{self, Search};
 
 /// The store key of the [`Cursor`].
 pub(crate) const CURSOR_KEY: &str = "audit-forwarding";
@@ -46,18 +46,51 @@ const REFUSAL_WINDOW: Duration = Duration::from_millis(500);
 /// How far the audit log has been forwarded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// The sequence number of the last entry that a SIEM has received.
+    /// The sequence number after which the next batch begins.
     pub(super) seq: u64,
-    /// The SIEM that received the last batch, as `HOST:PORT`; empty before the first batch.
-    pub(super) receiver: String,
-    /// When the cursor last changed.
+    /// What the SIEM has received; `None` before the first batch to that SIEM.
+    pub(super) delivered: Option<Delivered>,
+}
+
+/// A run of audit entries that one SIEM has received without a gap. The run ends at the cursor.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Delivered {
+    pub(super) siem: SiemSettings,
+    /// The sequence number of the run's first entry.
+    pub(super) first: u64,
+    /// When the SIEM received the last batch.
     pub(super) at: Timestamp,
 }
 
 impl Cursor {
     /// Whether a SIEM has received a batch at or after `time`.
     pub(super) fn has_delivered_since(&self, time: Timestamp) -> bool {
-        !self.receiver.is_empty() && self.at >= time
+        let delivered = self.delivered.as_ref();
+        delivered.is_some_and(|delivered| delivered.at >= time)
+    }
+
+    /// The cursor after `siem` has received `entries`, which are the next entries that still exist, oldest first.
+    fn after(mut self, entries: &[Entry], siem: &SiemSettings, at: Timestamp) -> Self {
+        let mut first = self.delivered.map(|delivered| delivered.first);
+
+        for entry in entries {
+            // Only a restore skips sequence numbers. Other entries are missing if their repository was replaced.
+            let previous = entry.resumes_after().unwrap_or(entry.seq - 1);
+            if first.is_some() && previous != self.seq {
+                first = None;
+                tracing::error!(
+                    after = self.seq,
+                    before = entry.seq,
+                    "audit entries were deleted before the SIEM received them"
+                );
+            }
+            first.get_or_insert(entry.seq);
+            self.seq = entry.seq;
+        }
+
+        let siem = siem.clone();
+        self.delivered = first.map(|first| Delivered { siem, first, at });
+        self
     }
 }
 
@@ -87,41 +120,54 @@ impl Controller for AuditForwarder {
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
         let cache = cluster.unguarded_snapshot();
-        let Some(siem) = &cache.settings().security.siem else {
-            return Ok(Action::Done);
-        };
-
+        let configured = cache.settings().security.siem.as_ref();
         let store = &**cluster.store();
         let newest = newest_seq(store).await?;
-        let Some(Stored { value: cursor, .. }) = codec::read::<Cursor>(store, CURSOR_KEY).await?
-        else {
-            // The first batch reaches back, so that it includes the change that turned the forwarding on.
-            let start = newest.saturating_sub(BATCH_ENTRIES.into());
-            save_cursor(cluster, start, String::new()).await?;
-            return Ok(Action::RequeueAfter(Duration::ZERO));
-        };
 
-        let last = newest.min(cursor.seq + u64::from(BATCH_ENTRIES));
-        if last <= cursor.seq {
+        let stored = codec::read::<Cursor>(store, CURSOR_KEY).await?;
+        let cursor = stored.map_or_else(
+            // The first batch reaches back, so that it includes the change that turned the forwarding on.
+            || Cursor {
+                seq: newest.saturating_sub(BATCH_ENTRIES.into()),
+                delivered: None,
+            },
+            |stored| stored.value,
+        );
+
+        if let Some(Delivered { siem: former, .. }) = &cursor.delivered
+            && configured.map(receiver_name) != Some(receiver_name(former))
+        {
+            send_last_batch(cluster, former, cursor.seq, newest).await;
+            let delivered = None;
+            save_cursor(
+                cluster,
+                &Cursor {
+                    delivered,
+                    ..cursor
+                },
+            )
+            .await?;
+            return Ok(Action::RequeueAfter(Duration::ZERO));
+        }
+
+        let Some(siem) = configured else {
+            return Ok(Action::Done);
+        };
+        if newest <= cursor.seq {
             return Ok(Action::RequeueAfter(INTERVAL));
         }
 
-        let entries = read_entries(cluster, cursor.seq, last).await?;
-        let identity = &cluster.extension::<ClientIdentity>().0;
-        let messages = frame(&entries, identity.name().platform().as_str());
-        let receiver = receiver_name(siem);
+        // If the SIEM fails from the start, the stored position keeps the entries of that outage from being skipped.
+        if cursor.delivered.is_none() {
+            save_cursor(cluster, &cursor).await?;
+        }
 
-        let delivery = tokio::time::timeout(DELIVERY_TIMEOUT, deliver(siem, identity, &messages));
-        let delivered = delivery.await.unwrap_or_else(|late| Err(late.into()));
-        delivered.map_err(|error| {
-            let detail = format!(
-                "cannot forward the audit log to {receiver}: {error}; check the SIEM and `security.siem`"
-            );
-            ApiError::new(Code::EngineFailed, detail)
-        })?;
+        let entries = next_batch(cluster, cursor.seq, newest).await?;
+        send(cluster, siem, &entries).await?;
+        let cursor = cursor.after(&entries, siem, cluster.now());
+        save_cursor(cluster, &cursor).await?;
 
-        save_cursor(cluster, last, receiver).await?;
-        let pause = if last < newest {
+        let pause = if cursor.seq < newest && !entries.is_empty() {
             Duration::ZERO
         } else {
             INTERVAL
@@ -130,12 +176,51 @@ impl Controller for AuditForwarder {
     }
 }
 
-async fn save_cursor(cluster: &Cluster, seq: u64, receiver: String) -> ApiResult<()> {
-    let at = cluster.now();
-    let cursor = codec::encode(&Cursor { seq, receiver, at })?;
-
-    cluster.commit(Txn::new().put(CURSOR_KEY, cursor)).await?;
+async fn save_cursor(cluster: &Cluster, cursor: &Cursor) -> ApiResult<()> {
+    let txn = Txn::new().put(CURSOR_KEY, codec::encode(cursor)?);
+    cluster.commit(txn).await?;
     Ok(())
+}
+
+/// Tells a SIEM who has removed it from the settings, by sending it the newest entries after `after`. There is only one
+/// attempt, because a SIEM is often replaced after it has failed.
+async fn send_last_batch(cluster: &Cluster, siem: &SiemSettings, after: u64, newest: u64) {
+    let after = after.max(newest.saturating_sub(BATCH_ENTRIES.into()));
+    let sent = async { send(cluster, siem, &read_entries(cluster, after, newest).await?).await };
+
+    if let Err(error) = sent.await {
+        tracing::warn!(?error, "the former SIEM has missed its last audit entries");
+    }
+}
+
+async fn send(cluster: &Cluster, siem: &SiemSettings, entries: &[Entry]) -> ApiResult<()> {
+    let identity = &cluster.extension::<ClientIdentity>().0;
+    let messages = frame(entries, identity.name().platform().as_str());
+
+    let delivery = tokio::time::timeout(DELIVERY_TIMEOUT, deliver(siem, identity, &messages));
+    let delivered = delivery.await.unwrap_or_else(|late| Err(late.into()));
+    delivered.map_err(|error| {
+        let receiver = receiver_name(siem);
+        let detail = format!(
+            "cannot forward the audit log to {receiver}: {error}; check the SIEM and `security.siem`"
+        );
+        ApiError::new(Code::EngineFailed, detail)
+    })
+}
+
+/// Reads the oldest entries after `after`, up to `newest`. A restore of the store skips billions of sequence numbers, so
+/// the function looks for the next block of entries if no entry follows directly.
+async fn next_batch(cluster: &Cluster, mut after: u64, newest: u64) -> ApiResult<Vec<Entry>> {
+    loop {
+        let last = newest.min(after + u64::from(BATCH_ENTRIES));
+        let entries = read_entries(cluster, after, last).await?;
+        if !entries.is_empty() || last == newest {
+            return Ok(entries);
+        }
+
+        let next = audit_history::next_block(cluster, last).await?;
+        after = next.unwrap_or(newest).min(newest) - 1;
+    }
 }
 
 /// Reads the entries after `after`, up to and including `last`, oldest first. After a long outage of the SIEM, they come
