@@ -43,7 +43,7 @@
       register: state
       changed_when: false
 
-    # A run for some of the hosts could mistake them for a new platform.
+    # A run for some of the hosts could find only new hosts, and would then create a second platform.
     - name: Check that all hosts take part
       assert:
         that: ansible_play_hosts | length == groups.all | length
