@@ -18,6 +18,8 @@ const OWN_KEY_FILE: &str = "host";
 /// The only file that a locked data directory shows. It also keeps `init` and `join` from installing a host there.
 const LOCKED_FILE: &str = "LOCKED";
 const LOCKED_TEXT: &str = "This host's data is encrypted. `dujiang disk unlock` mounts it here.\n";
+/// The backing directory has this entry if the directory is the root of a file system.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Why a host's data cannot be encrypted or unlocked.
 #[derive(Debug, thiserror::Error)]
@@ -165,6 +167,10 @@ impl EncryptedDisk {
         files::remove_file(&self.data.join(LOCKED_FILE))?;
         for entry in fs::read_dir(&self.backing)? {
             let path = entry?.path();
+            if path.ends_with(LOST_AND_FOUND) {
+                continue;
+            }
+
             if path.is_dir() {
                 files::remove_dir(&path)?;
             } else {
@@ -175,7 +181,7 @@ impl EncryptedDisk {
     }
 
     fn create_directories(&self) -> Result<(), EncryptionError> {
-        for (dir, allowed) in [(&self.data, LOCKED_FILE), (&self.backing, "lost+found")] {
+        for (dir, allowed) in [(&self.data, LOCKED_FILE), (&self.backing, LOST_AND_FOUND)] {
             fs::create_dir_all(dir)?;
             for entry in fs::read_dir(dir)? {
                 if entry?.file_name() != allowed {
