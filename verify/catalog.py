@@ -10,10 +10,10 @@ from . import Error
 PATH = "verify/parts.toml"
 # A part that runs longer fails, and has to be split.
 MINUTES_MAX = 10
-# An entry with one of these keys stands for one part per item. The values are the prefixes of the parts' names.
+# An entry with one of these keys stands for one part per item. The values are the default prefixes of the parts' names.
 LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
 KINDS = ["tests", "command", *LISTS]
-OPTIONS = ["name", "minutes", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
+OPTIONS = ["name", "minutes", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell", "setup"]
 MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
 
@@ -52,6 +52,9 @@ class Part:
     tiers: list
     excepted: list
     arguments: list
+    # For a phase, the earlier phases of its entry, and those among them that it needs.
+    earlier: list
+    setup: list
 
     def selects(self, test):
         if self.kind != "tests" or test.tier not in self.tiers:
@@ -101,13 +104,14 @@ class Catalog:
 
         kind = kinds[0]
         if kind in LISTS:
-            subjects = [(f"{LISTS[kind]}/{slug(item)}", item) for item in entry[kind]]
+            subjects = [(f"{entry.get('name', LISTS[kind])}/{slug(item)}", item) for item in entry[kind]]
         elif "name" in entry:
             subjects = [(entry["name"], entry[kind])]
         else:
             raise Error(f"{PATH}: this part needs a name: {entry}")
 
-        for name, subject in subjects:
+        for index, (name, subject) in enumerate(subjects):
+            earlier = entry[kind][:index] if kind == "phases" else []
             part = Part(
                 name=name,
                 kind=kind,
@@ -121,6 +125,8 @@ class Catalog:
                 tiers=entry.get("tiers", []),
                 excepted=entry.get("except", []),
                 arguments=entry.get("arguments", []),
+                earlier=earlier,
+                setup=[phase for phase in earlier if phase in entry.get("setup", [])],
             )
             yield from cell_parts(part) if entry.get("part_per_cell") else [part]
 

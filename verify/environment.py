@@ -12,7 +12,7 @@ SKIP = re.compile(r"^\s*(SKIP: .*|OK \(.*skipped=\d+.*|Ran 0 tests .*|Tests .*\d
 COMPILER_OVERRIDE = re.compile(r".*RUSTFLAGS|CARGO_PROFILE_.*|CARGO_BUILD_TARGET|CFLAGS|NODE_ENV")
 # Variables that change the work of a test, or what a test accepts. DUJIANG_CARDDEMO only locates data.
 TEST_OVERRIDE = re.compile(
-    r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|PREVIOUS_PACKAGE|SEED|UPDATE"
+    r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|SEED|UPDATE"
 )
 # Through these variables, `make verify` would pass its options, such as --ignore-errors, to the Make that builds the programs.
 MAKE_OPTIONS = ["MAKEFLAGS", "GNUMAKEFLAGS", "MAKEOVERRIDES", "MAKELEVEL"]

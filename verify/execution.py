@@ -28,17 +28,17 @@ PACKAGE_PROOF = "tests/platform/installation/run.py"
 
 
 class Executor:
-    def __init__(self, root, catalog, supervisor, builds, profile):
+    def __init__(self, root, supervisor, builds, profile):
         self._root = root
         self._supervisor = supervisor
         self._builds = builds
         self._limit_s = MINUTES_MAX * 60 * (DEBUG_SLOWDOWN if profile == DEBUG else 1)
         self._logs = target_dir(root) / "verify/logs" / profile
 
-        self._phases = [part.subject for part in catalog.of_kind("phases")]
         # The directory of the package proof's containers while they run, and the phases that they have been through.
         self._installation = None
         self._completed_phases = []
+        self._last_phase = None
         # The fault injector while it runs, which may be for several rows of the fault matrix.
         self._injector = None
 
@@ -171,30 +171,30 @@ class Executor:
 
     def _continues_installation(self, part):
         """Whether the part is a later phase of the package proof than those that the running containers have been through."""
-        if part.kind != "phases" or not self._completed_phases:
+        if part.kind != "phases" or not self._last_phase:
             return False
-        return self._phases.index(part.subject) > self._phases.index(self._completed_phases[-1])
+        return part.arguments == self._last_phase.arguments and self._last_phase.subject in part.earlier
 
     def _run_phase(self, part, execute):
-        """Each phase begins and ends with a healthy platform, so after an interruption it needs only the first phase again."""
+        """Each phase begins and ends with a healthy platform, so after an interruption it needs only its setup again."""
         # Not TMPDIR, which may be a tmpfs: the storage pool is a sparse file of 20 GiB.
         self._installation = self._installation or tempfile.mkdtemp(prefix="dujiang-package-", dir="/var/tmp")
 
-        first = self._phases[0]
-        if not self._completed_phases and part.subject != first:
-            setup = execute(self._proof(first))
+        for phase in [phase for phase in part.setup if phase not in self._completed_phases]:
+            setup = execute(self._proof(phase, *part.arguments))
             if setup.outcome != PASSED:
-                return Result(FAILED, f"the phase {first}, which this phase needs, did not pass: {setup.reason}")
-            self._completed_phases.append(first)
+                return Result(FAILED, f"the phase {phase}, which this phase needs, did not pass: {setup.reason}")
+            self._completed_phases.append(phase)
 
-        result = execute(self._proof(part.subject))
+        result = execute(self._proof(part.subject, *part.arguments))
+        self._last_phase = part
         if self._completed_phases:
             result.notes.append(f"ran after {', '.join(self._completed_phases)}")
         self._completed_phases.append(part.subject)
         return result
 
-    def _proof(self, phase):
-        return [PACKAGE_PROOF, self._builds.programs, "--keep", self._installation, phase]
+    def _proof(self, *arguments):
+        return [PACKAGE_PROOF, self._builds.programs, "--keep", self._installation, *arguments]
 
     def _stop_shared_platform(self, part, scratch):
         """The last scenario leaves its platform running, and names it in a file. See tests/platform/src/sharing.rs."""
@@ -220,6 +220,7 @@ class Executor:
             shutil.rmtree(self._injector.scratch, ignore_errors=True)
         self._installation = None
         self._completed_phases = []
+        self._last_phase = None
         self._injector = None
 
 

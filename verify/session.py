@@ -56,7 +56,7 @@ class Session:
 
         self._supervisor = Supervisor(root)
         self._builds = Builds(root, self._supervisor, profile)
-        self._executor = Executor(root, catalog, self._supervisor, self._builds, profile)
+        self._executor = Executor(root, self._supervisor, self._builds, profile)
 
         self.snapshot = Snapshot(root, catalog)
         # The outcome of each part that this session has attempted.

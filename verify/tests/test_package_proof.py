@@ -18,13 +18,20 @@ esac
 
 
 class Phases(RepositoryTest):
-    def test_phase_without_containers_installs_them_first(self):
-        self.declare('[[part]]\nminutes = 1\nphases = ["install", "upgrade", "restore", "support"]\n')
+    def declare_phases(self, *entries):
+        self.declare("".join(f'[[part]]\nminutes = 1\nsetup = ["install"]\n{entry}\n' for entry in entries))
         self.write("Makefile", MAKEFILE)
         for name, text in [("scripts/install-deps", "#!/bin/sh\n"), (PACKAGE_PROOF, PROOF)]:
             self.write(name, text)
             (self.root / name).chmod(0o755)
 
+    def test_phases_with_other_arguments_get_their_own_containers(self):
+        self.declare_phases('phases = ["install"]', 'name = "previous"\nphases = ["install", "upgrade"]\narguments = ["--from-previous"]')
+        self.verify(0, "run", "package/install", "previous/upgrade")
+        self.assertEqual(self.take_ran(), ["install", "destroy", "install", "upgrade", "destroy"])
+
+    def test_phase_without_containers_installs_them_first(self):
+        self.declare_phases('phases = ["install", "upgrade", "restore", "support"]')
         self.write("target/upgrade-fails", "")
         self.verify(1, "run")
         self.assertEqual(self.take_ran(), ["install", "upgrade", "destroy", "install", "restore", "support", "destroy"])

@@ -1,5 +1,6 @@
 # Installs the hosts of a manifest. A second run completes an interrupted run, and changes nothing on a complete host.
 - name: Install the packages
+  tags: packages
   hosts: all
   gather_facts: false
   any_errors_fatal: true

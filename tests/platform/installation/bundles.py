@@ -16,7 +16,7 @@ SETUP_TIMEOUT_S = 1800
 SSH = ["--private-key", "ssh.key", "--ssh-common-args=-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null"]
 
 
-def build(programs, work):
+def build(programs, work, is_from_previous):
     """Writes the directories `old` and `new` in `work`. The new bundle has the next version of Dujiang, and etcd 3.5."""
     key = work / "release.key"
     run("openssl", "genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", key)
@@ -24,9 +24,8 @@ def build(programs, work):
 
     with tempfile.TemporaryDirectory(dir=work) as temporary:
         own = run(ROOT / "scripts/package", programs, temporary).split()
-        previous = os.environ.get("PREVIOUS_PACKAGE")
-        old = [previous] if previous else own
-        new = own if previous else run(ROOT / "scripts/package", "--next", programs, temporary).split()
+        old = run(ROOT / "scripts/previous-package", timeout=3600).split() if is_from_previous else own
+        new = own if is_from_previous else run(ROOT / "scripts/package", "--next", programs, temporary).split()
 
         for name, arguments in [("old", old), ("new", [*new, "--repack", "etcd-server"])]:
             archive = run(ROOT / "scripts/bundle", "--key", key, "--out", temporary, *arguments, timeout=3600).strip()
@@ -44,10 +43,10 @@ def command(bundle, *arguments):
     return [f"{bundle}/setup", *arguments, "--key", "release.pub", "--", *SSH]
 
 
-def setup(bundle, *arguments):
-    """Runs `setup`, and returns the number of tasks that have changed something."""
+def setup(bundle, *arguments, ansible=()):
+    """Runs `setup` with further options for Ansible, and returns the number of tasks that have changed something."""
     print(f"laptop$ {bundle}/setup {' '.join(arguments)}", flush=True)
-    output = run(*command(bundle, *arguments), timeout=SETUP_TIMEOUT_S)
+    output = run(*command(bundle, *arguments), *ansible, timeout=SETUP_TIMEOUT_S)
     recap = output.partition("PLAY RECAP")[2]
     print(recap.strip("* \n"), flush=True)
     return sum(map(int, re.findall(r"changed=(\d+)", recap)))

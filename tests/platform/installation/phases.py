@@ -1,4 +1,4 @@
-"""The phases of the scenario. Each begins and ends with a healthy platform."""
+"""The phases of the scenario. After the first four, each begins with a healthy platform, and each but the last ends with one."""
 
 import json
 import os
@@ -42,12 +42,17 @@ memory_mib: 64
 """
 
 
-def install():
-    """Both units are at home in Chengdu, and unit-2 waits for Guiyang at every commit."""
+def prepare():
+    """Creates empty servers and their manifest, and checks that no damaged bundle changes a server.
+
+    Both units are at home in Chengdu, and unit-2 waits for Guiyang at every commit.
+    """
     servers.create()
     payments.JOURNAL.unlink(missing_ok=True)
 
-    manifest = (ROOT / "examples/hosts.yaml").read_text()
+    # Each version's example has only the fields that this version knows.
+    [package] = Path("old").glob("packages/dujiang_*.deb")
+    manifest = run("sh", "-c", 'dpkg-deb --fsys-tarfile "$0" | tar --extract --to-stdout ./usr/share/doc/dujiang/hosts.yaml', package)
     for old, new in [
         ("allow_non_loopback: true", f"allow_non_loopback: true\n  timing: patient\n  certificates: {{ lifetime_s: {CERTIFICATE_LIFETIME_S} }}"),
         ("home: guiyang-1", "home: chengdu-2"),
@@ -60,10 +65,25 @@ def install():
     bundles.check_refusals("old", "install", "-f", "hosts.yaml")
     on_each(HOSTS, "test ! -e /var/cache/dujiang")
 
-    # Version 0.1 cannot encrypt.
-    arguments = ["install", "-f", "hosts.yaml", *([] if "PREVIOUS_PACKAGE" in os.environ else ["--encrypt", *disks.tang_pin()])]
-    assert bundles.setup("old", *arguments) > 0
-    assert bundles.setup("old", *arguments) == 0, "the second run has changed something"
+
+def packages():
+    """Runs only the first half of the installation, as if the installation were interrupted."""
+    assert bundles.setup("old", "install", "-f", "hosts.yaml", ansible=["--tags", "packages"]) > 0
+    on_each(HOSTS, f"dujiang --version; test ! -e {DATA}/host.json")
+
+
+def install():
+    assert install_old_bundle() > 0
+
+
+def install_old_bundle():
+    can_encrypt = not bundles.version("old").startswith("0.1.")
+    return bundles.setup("old", "install", "-f", "hosts.yaml", *(["--encrypt", *disks.tang_pin()] if can_encrypt else []))
+
+
+def connect():
+    """Repeats the installation, gives the laptop a certificate, and deploys an application."""
+    assert install_old_bundle() == 0, "the second run has changed something"
 
     servers.download(FIRST, f"{DATA}/ca.pem")
     servers.download(FIRST, f"{DATA}/recovery-key")
@@ -72,7 +92,8 @@ def install():
 
     wait_healthy()
     deploy_site("first")
-    wait_for_doctor()
+    # The laptop's command may be newer than the platform, and would then miss parts of the status.
+    wait_for("a diagnosis without failures", lambda: on(FIRST, "dujiang doctor"))
 
 
 def push():
@@ -138,6 +159,7 @@ def upgrade():
     assert not payments.abandoned(load.run), load.total
     assert replica_inodes() == replicas, "a replica was rebuilt"
     assert query("status")["version"]["format"] == json.loads(on(FIRST, "dujiang version -o json"))["formats"]["end"]
+    wait_for_doctor()
     payments.verify()
 
 
@@ -223,6 +245,19 @@ def pools():
 
     assert on(names[0], "ovn-appctl -t /run/ovn/ovnnb_db.ctl cluster/status OVN_Northbound").count(" at ssl:") == len(names)
     on(names[1], "! ovn-nbctl --db tcp:10.1.0.21:6641 --no-leader-only --timeout 5 show")
+
+
+def removal():
+    """A purge leaves nothing of a host, whose disk can then be encrypted again. The platform lacks that host afterwards."""
+    host = HOSTS[-1]
+    bound_key = on(host, f"tail -c 40 {disks.BACKING}/key.jwe").strip()
+    assert disks.contains(host, bound_key)
+
+    on(host, f"systemctl stop dujiang dujiang-sandboxes; dujiang down --purge --yes; sync {disks.BACKING}")
+    assert not on(host, f"find {DATA} {disks.BACKING} -mindepth 1 -maxdepth 1 ! -name lost+found; findmnt --list | grep '^{DATA}[ /]' || true")
+    assert not disks.contains(host, bound_key)
+
+    on(host, shlex.join(["dujiang", "disk", "encrypt", *disks.tang_pin()]))
 
 
 def rotation():

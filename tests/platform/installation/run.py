@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Installs the offline bundle on six Incus containers with systemd and no route out, and operates them while payments run. Needs root.
 
-The test plays the operator's laptop, and the router between the data centers. With PREVIOUS_PACKAGE=FILE it upgrades from
-that release to this build. Otherwise it encrypts the hosts' disks, and upgrades from this build to the stand-in for the next release.
+The test plays the operator's laptop, and the router between the data centers. With --from-previous it upgrades from
+the previous release to this build. Otherwise it encrypts the hosts' disks, and upgrades from this build to the stand-in for the next release.
 
 `make verify PARTS=package` runs each phase as a part. To debug, keep the containers, and repeat single phases:
 
-    run.py target/debug --keep /var/tmp/lab install upgrade
+    run.py target/debug --keep /var/tmp/lab prepare packages install connect upgrade
     run.py target/debug --keep /var/tmp/lab push upgrade     # after a rebuild
     INCUS_DIR=/var/tmp/lab/incus/node1 incus shell chengdu-1a
     run.py target/debug --keep /var/tmp/lab destroy
@@ -30,7 +30,8 @@ import phases
 import servers
 from commands import ROOT, run, wait_for
 
-SCENARIO = ["install", "outages", "upgrade", "maintenance", "rotation", "theft", "blackout", "repair", "restore", "region", "support", "pools"]
+SCENARIO = ["prepare", "packages", "install", "connect",
+            "outages", "upgrade", "maintenance", "rotation", "theft", "blackout", "repair", "restore", "region", "support", "pools", "removal"]
 ENV_INSIDE = "DUJIANG_TEST_NETWORK"
 
 
@@ -77,6 +78,7 @@ def main():
     parser.add_argument("--list", action="version", version="\n".join(SCENARIO), help="print the phases")
     parser.add_argument("phases", nargs="*", default=SCENARIO, help=f"by default {', '.join(SCENARIO)}; also push or destroy")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="leave the containers running, with their files in DIR")
+    parser.add_argument("--from-previous", action="store_true", help="let the phase prepare build the old bundle from the previous release")
     arguments = parser.parse_intermixed_args()
 
     if arguments.keep and arguments.phases == ["destroy"]:
@@ -100,12 +102,10 @@ def main():
         "DUJIANG_CONTROL": servers.CONTROL_URLS,
         "no_proxy": "*",
     }
-    if previous := os.environ.get("PREVIOUS_PACKAGE"):
-        environment["PREVIOUS_PACKAGE"] = Path(previous).resolve()
 
     try:
-        if {"install", "push"} & set(arguments.phases):
-            bundles.build(arguments.bin, work)
+        if {"prepare", "push"} & set(arguments.phases):
+            bundles.build(arguments.bin, work, arguments.from_previous)
         enter = ["nsenter", "--net", "--target", start_incus(work, is_kept=bool(arguments.keep))]
         return subprocess.run([*enter, Path(__file__).resolve(), arguments.bin, *arguments.phases], cwd=work, env=environment).returncode
     finally:
