@@ -257,7 +257,9 @@ def removal():
     assert not on(host, f"find {DATA} {disks.BACKING} -mindepth 1 -maxdepth 1 ! -name lost+found; findmnt --list | grep '^{DATA}[ /]' || true")
     assert not disks.contains(host, bound_key)
 
+    # The second purge finds the data locked.
     on(host, shlex.join(["dujiang", "disk", "encrypt", *disks.tang_pin()]))
+    on(host, f"umount --recursive {DATA}; test -e {DATA}/LOCKED; dujiang down --purge --yes; test ! -e {disks.BACKING}/key.jwe")
 
 
 def rotation():

@@ -16,5 +16,5 @@ pub mod store;
 pub mod supervisor;
 
 pub use batch::validate_batch;
-pub use purge::purge;
+pub use purge::{purge, purge_encrypted};
 pub use reporter::Reporter;

@@ -143,7 +143,13 @@ impl EncryptedDisk {
         self.backing.join(BOUND_KEY_FILE).exists()
     }
 
+    /// Whether the host has a disk key, but its data is not mounted.
+    pub fn is_locked(&self) -> bool {
+        self.exists() && self.data.join(LOCKED_FILE).exists()
+    }
+
     /// Irreversibly destroys the disk key, and deletes all data. The data directory is then empty and not encrypted.
+    /// Also works on a locked host, and an interrupted call can be repeated.
     pub fn destroy(&self) -> Result<(), EncryptionError> {
         for name in [RECOVERY_KEY_FILE, BOUND_KEY_FILE] {
             overwrite(&self.backing.join(name))?;
@@ -151,7 +157,7 @@ impl EncryptedDisk {
 
         // The caller may still hold a lock file in the data directory.
         let host = self.backing.join("host");
-        if is_same_directory(&host, &self.data)? {
+        if files::if_exists(is_same_directory(&host, &self.data))? == Some(true) {
             let options = ["--lazy", "--recursive"];
             engines::run("umount", &options, &[&self.data], &[])?;
         }
@@ -164,10 +170,9 @@ impl EncryptedDisk {
             }
         }
 
-        files::remove_file(&self.data.join(LOCKED_FILE))?;
         for entry in fs::read_dir(&self.backing)? {
             let path = entry?.path();
-            if path.ends_with(LOST_AND_FOUND) {
+            if path.ends_with(LOST_AND_FOUND) || path.ends_with(BOUND_KEY_FILE) {
                 continue;
             }
 
@@ -177,7 +182,10 @@ impl EncryptedDisk {
                 files::remove_file(&path)?;
             }
         }
-        Ok(())
+
+        // These two files go last, because they tell a repeated call that something is left.
+        files::remove_file(&self.backing.join(BOUND_KEY_FILE))?;
+        Ok(files::remove_file(&self.data.join(LOCKED_FILE))?)
     }
 
     fn create_directories(&self) -> Result<(), EncryptionError> {

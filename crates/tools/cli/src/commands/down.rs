@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use dujiang_agent::encryption::EncryptedDisk;
 use dujiang_commands::context::Context;
 use dujiang_commands::output::{self, Format};
 use dujiang_commands::progress::{Progress, confirm};
@@ -47,6 +48,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ),
         Format::Table => output::line(format_args!("{message} {}", data.display())),
     };
+    let confirm_purge = |data: &Path| {
+        let question = format!(
+            "Stop the platform and permanently delete {}?",
+            data.display()
+        );
+        if args.purge && !args.yes {
+            confirm(&question)
+        } else {
+            Ok(())
+        }
+    };
+
+    // No process of the platform can run while its data is locked.
+    let disk = EncryptedDisk::of(context.data());
+    if args.purge && disk.is_locked() {
+        confirm_purge(context.data())?;
+        dujiang_install::purge_encrypted(&disk)?;
+        return print(context.data(), false, true, BTreeMap::new(), "deleted");
+    }
+
     let Some(data) = DataDir::find(context.data())? else {
         return print(
             context.data(),
@@ -57,12 +78,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         );
     };
 
-    if args.purge && !args.yes {
-        confirm(&format!(
-            "Stop the platform and permanently delete {}?",
-            data.path().display()
-        ))?;
-    }
+    confirm_purge(data.path())?;
 
     let progress = Progress::new();
     progress.update(supervisor::STOPPING);
@@ -74,7 +90,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let unarchived = warn_of_unarchived_wal(&data);
     if args.purge {
         progress.update(format_args!("deleting {}", data.path().display()));
-        dujiang_install::purge(&data)?;
+        dujiang_install::purge(&data, &disk)?;
     } else {
         data.check_intact()?;
     }
