@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::host::HostPhase;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::unit::Phase;
 use dujiang_assignment::{TaskState, Work};
@@ -85,6 +86,15 @@ fn obstacles(cluster: &Cluster, own: &Operation) -> Vec<String> {
         found.push(format!(
             "{host} does not report, and must be started or removed"
         ));
+    }
+
+    // The upgrade moves primaries, and no primary can move to a host in maintenance.
+    for (name, host) in &cache.hosts {
+        if host.status.phase == HostPhase::Maintenance {
+            found.push(format!(
+                "{name} is in maintenance, and must be returned to service"
+            ));
+        }
     }
 
     // The control server on a host whose etcd member does not vote would never become ready after a restart.
