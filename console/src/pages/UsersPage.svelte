@@ -41,7 +41,7 @@
       <td class="nowrap">{formatTime(user.created_at)}</td>
       <td>
         <ActionButton label="{t().resources.edit}…" permission="users.write" onclick={() => (editing = user)} />
-        {#if user.service}<ServiceTokensButton user={user.name} permission="users.write" />{/if}
+        {#if user.service}<ServiceTokensButton user={user.name} permission="access-tokens.write" />{/if}
       </td>
     {/snippet}
   </Table>

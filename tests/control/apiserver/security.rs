@@ -246,7 +246,21 @@ async fn service_token_gives_nobody_a_second_duty() {
 
     let request = sun.request(Method::POST, "/v1/users/collector/tokens");
     assert_eq!(status_of(request.json(&json!({"ttl_s": 60}))).await, 403);
+
     create_token(&sun, "ci").await;
+    let request = server.request(Method::POST, "/v1/users/collector/tokens");
+    assert_eq!(status_of(request.json(&json!({"ttl_s": 7200}))).await, 201);
+
+    // The list is ordered by expiry, so the token that sun has not created is the last of the collector.
+    for (account, expected) in [("ci", 204), ("collector", 403)] {
+        let path = format!("/v1/users/{account}/tokens");
+        let tokens = server.get(&path).await["items"].take();
+        let id = tokens.as_array().unwrap().last().unwrap()["id"]
+            .as_str()
+            .unwrap();
+        let request = sun.request(Method::DELETE, &format!("{path}/{id}"));
+        assert_eq!(status_of(request).await, expected, "{account}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

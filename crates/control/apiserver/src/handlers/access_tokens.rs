@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use dujiang_access::Role;
 use dujiang_access::api::{AccessToken, AccessTokenList, AccessTokenRequest, AccessTokenResponse};
 use dujiang_control_core::accounts::users::User;
 use dujiang_control_core::approval::works_alone;
@@ -151,6 +152,7 @@ async fn issue_or_submit(
     params(("name" = String, Path,), ("id" = String, Path,)), responses((status = 204)))]
 pub(super) async fn delete(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<StatusCode> {
     let user = require_user(&app, &name).await?.value;
@@ -160,9 +162,27 @@ pub(super) async fn delete(
         .find(|token| token.id == id);
     let token = token
         .ok_or_else(|| ApiError::new(Code::NotFound, format!("{name} has no token {id:?}")))?;
+    check_revocation(&app, &caller, &token)?;
     app.commit(Txn::new().delete(token.key)).await?;
 
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// With separate duties, the administrator revokes only the tokens that the administrator has created. The administrator
+/// could otherwise stop the auditor's programs.
+fn check_revocation(app: &App, caller: &Caller, token: &Token) -> ApiResult<()> {
+    let holds = |role: Role| caller.grants.contains(&role.into());
+    let scope = token.session.scope.as_ref();
+    let is_creator = scope.is_some_and(|scope| scope.created_by == caller.name);
+    let cache = app.unguarded_snapshot();
+
+    let is_limited = holds(Role::Administrator) && !holds(Role::SecurityAdministrator);
+    if cache.settings().security.separates_duties() && is_limited && !is_creator {
+        let reason = "the duties are separated, so only a security administrator can revoke another person's token";
+        return Err(ApiError::new(Code::Forbidden, reason));
+    }
+
+    Ok(())
 }
 
 async fn tokens(app: &App, name: &str, user: &User) -> ApiResult<Vec<Token>> {
