@@ -89,20 +89,24 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "fenced" | "hosts" | "without" => json!(["a"]),
-        "check" | "discard_current" | "keep_bucket" | "keep_schema" | "keep_volume" | "replace"
-        | "skip_bucket" | "skip_volume" | "without_replaced" | "without_source" => json!(false),
+        "check" | "discard_current" | "keep_bucket" | "keep_replicas" | "keep_schema"
+        | "keep_volume" | "replace" | "skip_bucket" | "skip_volume" | "without_replaced"
+        | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),
         "sha256" => json!("0".repeat(64)),
         "kind" => json!("units"),
+        "profile" => json!("mlps3"),
         "backup" | "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason"
         | "stage" | "to" | "uid" | "version" => json!("a"),
         "generation" | "overlap_s" | "pid" | "timeout_s" | "wave_size" => json!(1),
         "time" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
-        "attended" | "change" | "commands" | "commit" | "full" | "home" | "moves" | "rate"
-        | "recovery_key" | "region" | "seconds" | "selector" | "series" | "slots" | "terminate"
-        | "shares_workspace" | "trusted_upload" => Value::Null,
+        "attended" | "change" | "commands" | "commit" | "extensions" | "force" | "freeze"
+        | "table" | "full" | "home" | "moves" | "rate" | "recovery_key" | "region" | "seconds"
+        | "selector" | "series" | "slots" | "terminate" | "shares_workspace" | "trusted_upload" => {
+            Value::Null
+        }
         _ => panic!(
             "give the parameter {name} a value; if it names a resource, also list it in references.rs"
         ),
