@@ -106,7 +106,7 @@ def add(host, dc, address, devices=None, config=None):
     nic = {"type": "nic", "network": dc, "ipv4.address": address}
     incus("create", "debian", host, stdin=json.dumps({"devices": {"eth0": nic} | (devices or {}), "config": config or {}}))
     power_on([host])
-    # All servers share one disk, on which dpkg's flush of every file takes minutes. A container's power loss loses no write.
+    # All servers share one disk, so dpkg should not flush every file. A container's power loss loses no write.
     on(host, "echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io")
     on(host, "mkdir -p .ssh; cat >.ssh/authorized_keys", stdin=Path("ssh.key.pub").read_text())
 
