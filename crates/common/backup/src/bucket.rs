@@ -221,19 +221,18 @@ impl Bucket {
                 .unwrap_or_default(),
             ..Request::default()
         };
-        let mut response = match self.send(request).await {
+        let response = match self.send(request).await {
             Err(Error::Status { code, .. }) if code == "NoSuchKey" => return Ok(None),
             result => result?,
         };
 
-        let mut content = Vec::new();
-        while let Some(chunk) = response.chunk().await? {
-            content.extend_from_slice(&chunk);
-            if content.len() as u64 > OBJECT_BYTES_MAX {
-                return Err(Error::TooLarge(key.to_owned()));
-            }
+        let bytes_max = usize::try_from(OBJECT_BYTES_MAX).unwrap_or(usize::MAX);
+        let content = dujiang_pki::read_limited(response, bytes_max).await?;
+        if content.is_truncated {
+            return Err(Error::TooLarge(key.to_owned()));
         }
-        Ok(Some(content))
+
+        Ok(Some(content.bytes))
     }
 
     /// Lists all versions of the objects directly below `prefix`, with S3's `ListObjectVersions`. Returns the XML of

@@ -211,3 +211,32 @@ pub fn http_client(
     let config = crate::tls::client(identity, allowed)?;
     Ok(builder().https_only(true).tls_backend_preconfigured(config))
 }
+
+/// The start of the body of an HTTP response.
+#[derive(Debug)]
+pub struct LimitedBody {
+    /// The first bytes of the body, at most as many as the limit.
+    pub bytes: Vec<u8>,
+    /// Whether the body was longer than the limit.
+    pub is_truncated: bool,
+}
+
+/// Reads at most `bytes_max` bytes of a response's body, so that a server cannot fill the client's memory.
+pub async fn read_limited(
+    mut response: reqwest::Response,
+    bytes_max: usize,
+) -> reqwest::Result<LimitedBody> {
+    let mut bytes = Vec::new();
+    while bytes.len() <= bytes_max
+        && let Some(chunk) = response.chunk().await?
+    {
+        bytes.extend_from_slice(&chunk);
+    }
+
+    let is_truncated = bytes.len() > bytes_max;
+    bytes.truncate(bytes_max);
+    Ok(LimitedBody {
+        bytes,
+        is_truncated,
+    })
+}

@@ -49,7 +49,8 @@ pub use application_key::{ApplicationKey, ApplicationKeys};
 pub use bundle::{Bundle, SigningRequest};
 pub use ca::{CertificateAuthority, IssuancePolicy, LIFETIME, ca_file, write_ca_file};
 pub use clients::{
-    Connector, anonymous_http_client, external_http_client, http_client, plain_http_client,
+    Connector, LimitedBody, anonymous_http_client, external_http_client, http_client,
+    plain_http_client, read_limited,
 };
 pub use crypto::Fingerprint;
 pub use dujiang_types::keys::{KeyName, Recipient};

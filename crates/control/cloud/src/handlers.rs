@@ -113,23 +113,16 @@ async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
         return Ok(String::new());
     };
 
-    let mut response = incus
+    let response = incus
         .request(Method::GET, path)
         .timeout(EXEC_TIMEOUT)
         .send()
         .await?
         .error_for_status()?;
-    let mut bytes = Vec::new();
+    let output = dujiang_pki::read_limited(response, OUTPUT_BYTES_MAX).await?;
 
-    while bytes.len() < OUTPUT_BYTES_MAX
-        && let Some(chunk) = response.chunk().await?
-    {
-        bytes.extend(chunk);
-    }
-
-    bytes.truncate(OUTPUT_BYTES_MAX);
     incus.delete(path).await?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(String::from_utf8_lossy(&output.bytes).into_owned())
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

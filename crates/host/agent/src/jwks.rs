@@ -356,20 +356,20 @@ async fn get_jwks(client: &reqwest::Client, url: &str) -> Result<Jwks, FetchErro
 
 async fn get(client: &reqwest::Client, url: &str) -> Result<Value, FetchError> {
     let response = client.get(url).timeout(REQUEST_TIMEOUT).send().await;
-    let mut response = response
+    let response = response
         .and_then(reqwest::Response::error_for_status)
         .map_err(FetchError::Http)?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(FetchError::Http)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > DOCUMENT_BYTES_MAX {
-            return Err(FetchError::TooLarge {
-                url: url.to_owned(),
-            });
-        }
+
+    let body = dujiang_pki::read_limited(response, DOCUMENT_BYTES_MAX)
+        .await
+        .map_err(FetchError::Http)?;
+    if body.is_truncated {
+        return Err(FetchError::TooLarge {
+            url: url.to_owned(),
+        });
     }
 
-    serde_json::from_slice(&body).map_err(|error| FetchError::NotJson {
+    serde_json::from_slice(&body.bytes).map_err(|error| FetchError::NotJson {
         url: url.to_owned(),
         error,
     })

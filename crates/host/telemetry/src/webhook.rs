@@ -164,19 +164,13 @@ fn summaries(notification: &Value) -> String {
 
 /// Fails if a webhook's response reports an error. Besides the HTTP status, this checks the body: `DingTalk` and
 /// `WeCom` robots report a wrong token or a rate limit with status 200 and a nonzero `errcode`.
-async fn check_response(mut response: reqwest::Response) -> Result<(), DeliveryError> {
+async fn check_response(response: reqwest::Response) -> Result<(), DeliveryError> {
     if !response.status().is_success() {
         return Err(DeliveryError::Status(response.status()));
     }
 
-    let mut body = Vec::new();
-    while body.len() < RESPONSE_BYTES_MAX
-        && let Some(chunk) = response.chunk().await?
-    {
-        body.extend_from_slice(&chunk);
-    }
-
-    let reply: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body = dujiang_pki::read_limited(response, RESPONSE_BYTES_MAX).await?;
+    let reply: Value = serde_json::from_slice(&body.bytes).unwrap_or_default();
     match reply["errcode"].as_i64() {
         None | Some(0) => Ok(()),
         Some(code) => Err(DeliveryError::Rejected(code)),

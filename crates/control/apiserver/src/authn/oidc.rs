@@ -348,16 +348,13 @@ fn redirect_uri(config: &OidcConfig, tenant: Option<&str>) -> String {
 }
 
 async fn fetch<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Error> {
-    let mut response = request.send().await?.error_for_status()?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        body.extend_from_slice(&chunk);
-        if body.len() > RESPONSE_BYTES_MAX {
-            return Err(Error::TooLarge);
-        }
+    let response = request.send().await?.error_for_status()?;
+    let body = dujiang_pki::read_limited(response, RESPONSE_BYTES_MAX).await?;
+    if body.is_truncated {
+        return Err(Error::TooLarge);
     }
 
-    Ok(serde_json::from_slice(&body)?)
+    Ok(serde_json::from_slice(&body.bytes)?)
 }
 
 #[cfg(test)]
