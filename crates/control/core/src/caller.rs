@@ -114,9 +114,14 @@ impl Caller {
                 .is_ok_and(|person| person.check_request(requested_at).is_ok())
     }
 
+    /// Whether the caller holds `role` for the whole platform.
+    pub fn holds(&self, role: Role) -> bool {
+        self.grants.contains(&role.into())
+    }
+
     /// Whether the caller administers the platform.
     pub fn is_administrator(&self) -> bool {
-        self.grants.contains(&Role::Administrator.into())
+        self.holds(Role::Administrator)
     }
 
     /// Whether the caller holds a role that is not limited to a tenant.

@@ -54,9 +54,47 @@ pub fn check(grants: &BTreeSet<Grant>) -> Result<(), Conflict> {
     }
 }
 
+/// The reason why a person must not hold a service account's token while the duties are separated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenConflict {
+    /// The roles of the token and of its creator belong to different duties.
+    #[error(
+        "the token would give {0} a second duty: {1}; a person with the token's duty must create the token"
+    )]
+    SecondDuty(String, Conflict),
+    /// A tenant's administrator manages members and reads the tenant's audit log, which the administrator must not do.
+    #[error(
+        "the duties are separated, so the tenant's own administrator must create a token with the role tenant-admin"
+    )]
+    TenantAdministrator,
+}
+
+/// Checks that a service account's token gives the person who has created the token no power of another duty.
+pub fn check_token(
+    creator: &str,
+    creator_grants: &BTreeSet<Grant>,
+    token_grants: &BTreeSet<Grant>,
+) -> Result<(), TokenConflict> {
+    check(&(creator_grants | token_grants))
+        .map_err(|conflict| TokenConflict::SecondDuty(creator.to_owned(), conflict))?;
+
+    let is_tenant_admin = |grant: &Grant| grant.role == Role::TenantAdmin;
+    if creator_grants.contains(&Role::Administrator.into())
+        && token_grants.iter().any(is_tenant_admin)
+    {
+        return Err(TokenConflict::TenantAdministrator);
+    }
+
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn grants(roles: &str) -> BTreeSet<Grant> {
+        roles.split(' ').map(|role| role.parse().unwrap()).collect()
+    }
 
     #[test]
     fn account_has_at_most_one_duty() {
@@ -68,8 +106,23 @@ mod tests {
             ("approver security-administrator auditor", false),
             ("member@emei auditor", false),
         ] {
-            let grants = roles.split(' ').map(|role| role.parse().unwrap());
-            assert_eq!(check(&grants.collect()).is_ok(), is_allowed, "{roles}");
+            assert_eq!(check(&grants(roles)).is_ok(), is_allowed, "{roles}");
+        }
+    }
+
+    #[test]
+    fn token_gives_its_creator_no_second_duty() {
+        for (creator, token, is_allowed) in [
+            ("administrator", "operator", true),
+            ("administrator", "member@emei", true),
+            ("auditor", "auditor", true),
+            ("tenant-admin@emei", "tenant-admin@emei", true),
+            ("administrator", "auditor", false),
+            ("administrator", "tenant-admin@emei", false),
+            ("security-administrator", "operator", false),
+        ] {
+            let checked = check_token("li", &grants(creator), &grants(token));
+            assert_eq!(checked.is_ok(), is_allowed, "{creator} creates {token}");
         }
     }
 }

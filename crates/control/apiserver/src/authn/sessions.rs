@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use cookie::{Cookie, SameSite};
 use data_encoding::HEXLOWER;
-use dujiang_access::{Grant, Role, duty};
+use dujiang_access::{Grant, duty};
 use dujiang_api::security::SecuritySettings;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::accounts::users::{self, User};
@@ -125,26 +125,9 @@ impl Scope {
 
         if security.separates_duties()
             && let Ok(account) = &account
-            && let Err(conflict) = duty::check(&(&account.roles | &self.roles))
+            && let Err(conflict) = duty::check_token(&self.created_by, &account.roles, &self.roles)
         {
-            return Ok(Some(format!(
-                "the token would give {} a second duty: {conflict}; a person with the token's duty must create the token",
-                self.created_by
-            )));
-        }
-
-        // A tenant's administrator manages members and reads the tenant's audit log, which the administrator must not do.
-        if security.separates_duties()
-            && let Ok(account) = &account
-            && account.roles.contains(&Role::Administrator.into())
-            && self
-                .roles
-                .iter()
-                .any(|grant| grant.role == Role::TenantAdmin)
-        {
-            return Ok(Some(
-                "the duties are separated, so the tenant's own administrator must create a token with the role tenant-admin".to_owned(),
-            ));
+            return Ok(Some(conflict.to_string()));
         }
 
         let has_roles = account.is_ok_and(|account| {

@@ -171,12 +171,11 @@ pub(super) async fn delete(
 /// With separate duties, the administrator revokes only the tokens that the administrator has created. The administrator
 /// could otherwise stop the auditor's programs.
 fn check_revocation(app: &App, caller: &Caller, token: &Token) -> ApiResult<()> {
-    let holds = |role: Role| caller.grants.contains(&role.into());
     let scope = token.session.scope.as_ref();
     let is_creator = scope.is_some_and(|scope| scope.created_by == caller.name);
     let cache = app.unguarded_snapshot();
 
-    let is_limited = holds(Role::Administrator) && !holds(Role::SecurityAdministrator);
+    let is_limited = caller.is_administrator() && !caller.holds(Role::SecurityAdministrator);
     if cache.settings().security.separates_duties() && is_limited && !is_creator {
         let reason = "the duties are separated, so only a security administrator can revoke another person's token";
         return Err(ApiError::new(Code::Forbidden, reason));

@@ -60,9 +60,8 @@ impl Workflow for CertifyOperatorWorkflow {
         }
 
         // The permission `users.write` would not do, because the separation of duties takes it from the administrator.
-        let requesters = [Role::Administrator, Role::SecurityAdministrator];
-        let holds = |role: Role| caller.grants.contains(&role.into());
-        if !ctx.is_approval && !requesters.into_iter().any(holds) {
+        let may_request = caller.is_administrator() || caller.holds(Role::SecurityAdministrator);
+        if !ctx.is_approval && !may_request {
             let detail = "only an administrator or a security administrator can request an operator certificate";
             return Err(ApiError::new(Code::Forbidden, detail));
         }
