@@ -250,30 +250,23 @@ tests:
               summary: "The database of unit u is full and refuses new data"
               runbook_url: docs/runbooks/DatabaseFull.md
 
-  - name: PostgreSQL is in trouble on one unit, and an application forges the same for another unit
+  - name: PostgreSQL is in trouble on one unit, and healthy on another unit
     interval: 1m
     input_series:
-      - { series: 'pg_database_frozen_age{job="agent",unit="u"}', values: "1100000000x8" }
-      - { series: 'pg_database_frozen_age{job="agent",unit="v"}', values: "200000000x8" }
-      - { series: 'pg_database_frozen_age{job="shop",unit="v"}', values: "1100000000x8" }
+      - { series: 'pg_database_frozen_age{job="agent",unit="u",datname="bank"}', values: "1100000000x8" }
+      - { series: 'pg_database_frozen_age{job="agent",unit="v",datname="bank"}', values: "200000000x8" }
       - { series: 'pg_roles_connections{job="agent",unit="u"}', values: "299x8" }
       - { series: 'pg_roles_connections{job="agent",unit="v"}', values: "200x8" }
-      - { series: 'pg_roles_connections{job="shop",unit="v"}', values: "299x8" }
       - { series: 'pg_roles_connection_limit{job="agent",unit="u"}', values: "300x8" }
       - { series: 'pg_roles_connection_limit{job="agent",unit="v"}', values: "300x8" }
-      - { series: 'pg_roles_connection_limit{job="shop",unit="v"}', values: "300x8" }
-      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="u"}', values: "4000x8" }
-      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="v"}', values: "600x8" }
-      - { series: 'pg_stat_activity_max_tx_duration{job="shop",unit="v"}', values: "4000x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="u",state="active"}', values: "4000x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="v",state="active"}', values: "600x8" }
       - { series: 'pg_replication_is_replica{job="agent",unit="u"}', values: "0x8" }
       - { series: 'pg_replication_is_replica{job="agent",unit="v"}', values: "0x8" }
-      - { series: 'pg_replication_is_replica{job="shop",unit="v"}', values: "0x8" }
       - { series: 'pg_locks_max_wait_seconds{job="agent",unit="u"}', values: "30x8" }
       - { series: 'pg_locks_max_wait_seconds{job="agent",unit="v"}', values: "1x8" }
-      - { series: 'pg_locks_max_wait_seconds{job="shop",unit="v"}', values: "30x8" }
-      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="u"}', values: "0.6x8" }
-      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="v"}', values: "0.1x8" }
-      - { series: 'pg_replication_slot_retained_ratio{job="shop",unit="v"}', values: "0.6x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="u",slot_name="s"}', values: "0.6x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="v",slot_name="s"}', values: "0.1x8" }
       - { series: 'dujiang_control_unit_serving{unit="u"}', values: "1x8" }
       - { series: 'dujiang_control_unit_serving{unit="v"}', values: "1x8" }
     alert_rule_test:

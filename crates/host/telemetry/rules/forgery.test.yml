@@ -265,3 +265,21 @@ tests:
       - { series: 'dujiang_gateway_requests_total{host="a2",unit="u",status="5xx"}', values: "0 0 1x3" }
     promql_expr_test:
       - { expr: 'ALERTS{alertname=~"ErrorBudget.*"}', eval_time: 5m }
+
+  - name: an application forges the series of a PostgreSQL that is in trouble
+    interval: 1m
+    input_series:
+      - { series: 'pg_database_frozen_age{job="shop",unit="v"}', values: "1100000000x8" }
+      - { series: 'pg_roles_connections{job="shop",unit="v"}', values: "299x8" }
+      - { series: 'pg_roles_connection_limit{job="shop",unit="v"}', values: "300x8" }
+      - { series: 'pg_stat_activity_max_tx_duration{job="shop",unit="v"}', values: "4000x8" }
+      - { series: 'pg_replication_is_replica{job="shop",unit="v"}', values: "0x8" }
+      - { series: 'pg_locks_max_wait_seconds{job="shop",unit="v"}', values: "30x8" }
+      - { series: 'pg_replication_slot_retained_ratio{job="shop",unit="v"}', values: "0.6x8" }
+      - { series: 'dujiang_control_unit_serving{unit="v"}', values: "1x8" }
+    alert_rule_test:
+      - { eval_time: 7m, alertname: TransactionIdWraparound, exp_alerts: [] }
+      - { eval_time: 7m, alertname: ConnectionsAlmostExhausted, exp_alerts: [] }
+      - { eval_time: 7m, alertname: LongTransaction, exp_alerts: [] }
+      - { eval_time: 7m, alertname: LockWaitLong, exp_alerts: [] }
+      - { eval_time: 7m, alertname: ReplicationSlotLagging, exp_alerts: [] }
