@@ -10,8 +10,8 @@ from .sources import digest
 
 # The programs of a platform, the fault injector, and the stand-in for the next release.
 PROGRAMS = ["dujiang", "dujiang-launcher", "dujiang-bank", "dujiang-bank-tools", "dujiang-lists", "chaos", "examples/dujiang-next"]
-# scripts/install-deps links these engines into the build directory, because agents prefer a program beside their own.
-LINKED_ENGINES = ["prometheus", "weed"]
+# `scripts/install-deps` and `make sm-tls` put these engines into the build directory, because agents prefer a program beside their own.
+LINKED_ENGINES = ["prometheus", "weed", "dujiang-sm-tls"]
 
 
 def stamp(path):
@@ -91,7 +91,7 @@ class Builds:
 
     def _copy_programs(self):
         if self._profile == RELEASE:
-            self._run("make", "--no-print-directory", "release-tools")
+            self._run("make", "--no-print-directory", "release-tools", "sm-tls")
         else:
             self._run("scripts/build-console")
             self._run("scripts/with-progress", "cargo", "build", "--workspace", "--locked", "--bins", "--example", "dujiang-next")

@@ -15,7 +15,8 @@ TEST_OVERRIDE = re.compile(
     r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|SEED|UPDATE"
 )
 # Through these variables, `make verify` would pass its options, such as --ignore-errors, to the Make that builds the programs.
-MAKE_OPTIONS = ["MAKEFLAGS", "GNUMAKEFLAGS", "MAKEOVERRIDES", "MAKELEVEL"]
+# Make also exports ARCH from its command line. The record describes the sources, whichever architecture is being packaged.
+MAKE_OPTIONS = ["MAKEFLAGS", "GNUMAKEFLAGS", "MAKEOVERRIDES", "MAKELEVEL", "ARCH"]
 
 
 def compiler_overrides():

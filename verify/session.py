@@ -23,7 +23,8 @@ def pending(parts, record, snapshot, profile):
     """The parts without a current pass, in the order that finds defects soonest.
 
     Failed parts come first, then parts that have never run, then parts that passed on other sources, oldest first. Fixes
-    between sessions therefore do not keep the end of the list from ever running.
+    between sessions therefore do not keep the end of the list from ever running. The phases of a package proof share their
+    containers, so they stay in their order, and all have the priority of the most urgent phase.
     """
 
     def priority(part):
@@ -32,7 +33,13 @@ def pending(parts, record, snapshot, profile):
             return (1, "")
         return (0, "") if latest.outcome == FAILED else (2, latest.date)
 
-    return sorted((part for part in parts if record.outcome(part, snapshot, profile) != PASSED), key=priority)
+    def shared_priority(part):
+        if part.kind != "phases":
+            return priority(part)
+        return min(priority(other) for other in remaining if other.kind == "phases" and other.arguments == part.arguments)
+
+    remaining = [part for part in parts if record.outcome(part, snapshot, profile) != PASSED]
+    return sorted(remaining, key=shared_priority)
 
 
 def describe_machine():

@@ -128,7 +128,7 @@ class Snapshot:
             _, dependencies = self._packages[directory]
             used += [libraries[name] for name in dependencies if name in libraries and libraries[name] not in used]
 
-        own = self._matching(f"{directory}/*" for directory in selected)
+        own = self._matching(f"{directory}/*" for directory in selected) - self._matching(self._catalog.outside_packages)
         shared = self._matching(f"{directory}/{pattern}" for directory in used for pattern in ["src/*", "Cargo.toml"])
         return {name for name in own | shared if not name.endswith(".md")}
 

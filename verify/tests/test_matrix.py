@@ -9,7 +9,8 @@ from verify.matrix import PROMPT
 
 from .repository import ROOT, RepositoryTest, command_part
 
-MAKEFILE = f"""release-tools:
+MAKEFILE = f"""sm-tls:
+release-tools:
 \tmkdir -p target/release/examples && cd target/release && touch {' '.join(PROGRAMS)}
 \tcp -p scripts/chaos target/release/chaos
 """

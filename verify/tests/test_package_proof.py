@@ -5,7 +5,7 @@ from verify.execution import PACKAGE_PROOF
 
 from .repository import RepositoryTest
 
-MAKEFILE = f"release-tools:\n\tmkdir -p target/release/examples && cd target/release && touch {' '.join(PROGRAMS)}\n"
+MAKEFILE = f"sm-tls:\nrelease-tools:\n\tmkdir -p target/release/examples && cd target/release && touch {' '.join(PROGRAMS)}\n"
 # The arguments are PROGRAMS --keep DIRECTORY PHASE. A phase after the installation needs the file that the installation leaves.
 PROOF = """#!/bin/sh -e
 echo "$4" >> target/ran
@@ -29,6 +29,16 @@ class Phases(RepositoryTest):
         self.declare_phases('phases = ["install"]', 'name = "previous"\nphases = ["install", "upgrade"]\narguments = ["--from-previous"]')
         self.verify(0, "run", "package/install", "previous/upgrade")
         self.assertEqual(self.take_ran(), ["install", "destroy", "install", "upgrade", "destroy"])
+
+    def test_new_phase_keeps_its_place_among_phases_that_passed_earlier(self):
+        self.declare_phases('phases = ["install", "restore"]')
+        self.verify(0, "run")
+        self.take_ran()
+
+        self.declare_phases('phases = ["install", "upgrade", "restore"]')
+        self.write("product.rs", "changed")
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["install", "upgrade", "restore", "destroy"])
 
     def test_phase_without_containers_installs_them_first(self):
         self.declare_phases('phases = ["install", "upgrade", "restore", "support"]')

@@ -133,8 +133,21 @@ def outages():
     wait_healthy()
 
 
+def rollback():
+    """Upgrades to the new bundle, and returns to the old version."""
+    change_version([("upgrade", "new"), ("rollback", "old")])
+
+
 def upgrade():
-    old, new = bundles.version("old"), bundles.version("new")
+    """Upgrades to the new bundle, and finalizes the upgrade, which converts the control store."""
+    change_version([("upgrade", "new"), ("finalize", "new")])
+
+    assert query("status")["version"]["format"] == json.loads(on(FIRST, "dujiang version -o json"))["formats"]["end"]
+    wait_for_doctor()
+
+
+def change_version(steps):
+    """Installs the new bundle while payments run. Each step is a subcommand of `dujiang platform`, and the bundle that then runs."""
     replicas = replica_inodes()
     store_format = query("status")["version"]["format"]
 
@@ -148,18 +161,16 @@ def upgrade():
         operate("rm -rf migrations; dujiang-bank migrations migrations")
         operate("dujiang db migrate --all --application bank --dir migrations")
 
-        for command, version in [("upgrade", new), ("rollback", old), ("upgrade", new), ("finalize", new)]:
+        for command, bundle in steps:
             assert query("status")["version"]["format"] == store_format
             operate(f"dujiang platform {command} --yes --timeout 9m")
             wait_healthy()
-            assert running_versions() == {version}, running_versions()
+            assert running_versions() == {bundles.version(bundle)}, running_versions()
             load.wait()
 
     # This client ignores DNS, so a request can meet a gateway that closes. It is then sent again, with the same key.
     assert not payments.abandoned(load.run), load.total
     assert replica_inodes() == replicas, "a replica was rebuilt"
-    assert query("status")["version"]["format"] == json.loads(on(FIRST, "dujiang version -o json"))["formats"]["end"]
-    wait_for_doctor()
     payments.verify()
 
 

@@ -31,7 +31,7 @@ import servers
 from commands import ROOT, run, wait_for
 
 SCENARIO = ["prepare", "packages", "install", "connect",
-            "outages", "upgrade", "maintenance", "rotation", "theft", "blackout", "repair", "restore", "region", "support", "pools", "removal"]
+            "outages", "rollback", "upgrade", "maintenance", "rotation", "theft", "blackout", "repair", "restore", "region", "support", "pools", "removal"]
 ENV_INSIDE = "DUJIANG_TEST_NETWORK"
 
 
