@@ -39,9 +39,9 @@ const HISTORY: &str = "
     UPDATE accounts SET balance_minor = $DAYS;
     UPDATE business_day SET aggregated_through = setval('entry_number', (SELECT max(entry) + 2 FROM history));
     RESET session_replication_role";
-/// The buffers and the calls of each of the bank's statements, including its triggers.
+/// The buffers, the calls and the generic plans of each of the bank's statements, including its triggers.
 const BUFFERS: &str = "
-    SELECT query, shared_blks_hit + shared_blks_read, calls FROM dujiang.pg_stat_statements
+    SELECT query, shared_blks_hit + shared_blks_read, calls, greatest(plans, 1) FROM dujiang.pg_stat_statements
     WHERE userid = 'app'::regrole AND calls > 0";
 /// The factor by which a statement's buffer count may grow with the ledger's age. It allows one more index level in
 /// each lookup, and the catalog reads of a session's first call.
@@ -59,6 +59,8 @@ struct Cost {
 struct Usage {
     buffers: i64,
     calls: i64,
+    /// How many calls had to plan the statement. With generic plans, these are the first calls of the sessions.
+    first_calls: i64,
 }
 
 /// Runs the same business day on a ledger with `days` of history.
@@ -82,6 +84,12 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
     unit.postgres.restart().await;
 
     let admin = unit.postgres.admin().await;
+    if plan_cache_mode == "force_generic_plan" {
+        admin
+            .batch_execute("ALTER ROLE app SET pg_stat_statements.track_planning = on")
+            .await
+            .unwrap();
+    }
     admin
         .batch_execute(&HISTORY.replace("$DAYS", &days.to_string()))
         .await
@@ -106,6 +114,7 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
         let usage = Usage {
             buffers: row.get(1),
             calls: row.get(2),
+            first_calls: row.get(3),
         };
         (row.get(0), usage)
     });
@@ -231,7 +240,9 @@ async fn assert_age_costs_nothing(mode: &str) {
 
         // A session's first call also reads the catalog, and a background job's number of calls depends on timing.
         // That fixed cost must not be spread over more calls on the young ledger than on the old ledger.
-        let before = young.buffers / young.calls.min(old.calls);
+        // Timing also decides how many sessions of the pool run a statement, and each session pays that cost.
+        let first_calls = young.first_calls.max(old.first_calls);
+        let before = young.buffers * first_calls / young.first_calls / young.calls.min(old.calls);
         let after = old.buffers / old.calls;
         println!(
             "{before} -> {after}: {:.100}",
