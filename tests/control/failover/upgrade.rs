@@ -278,6 +278,22 @@ async fn refuses_a_rollback_to_a_version_that_a_unit_has_locked_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
+async fn refuses_a_new_kind_until_the_upgrade_is_finalized() {
+    let platform = Box::pin(setup(FINALIZE)).await;
+    let path = "/v1/trafficpolicies/limit?scope=union/core/production";
+    let policy = json!({"spec": {"application": "shop", "timeout_ms": 800}});
+
+    let refusal = problem(platform.server.try_put(path, &policy).await).await;
+    assert!(refusal.detail.contains("during an upgrade"), "{refusal:?}");
+
+    let params = json!({"version": NEW});
+    platform.hosts.run(&platform.server, FINALIZE, params).await;
+    platform.server.wait_for_cache().await;
+    platform.server.put(path, &policy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rollback_waits_for_a_silent_primary_unless_forced() {
     let platform = Box::pin(setup(ROLLBACK)).await;
     platform.hosts.world.state().schema_error = Some("timed out".to_owned());

@@ -1,9 +1,9 @@
 -- Locks version 0.1 of the bank out of a ledger that has inline entries or archived postings. That version would omit
 -- payers from statements, and would compute past balances and interest without the archived entries.
 --
--- An instance verifies the checksums of its own migrations when it starts, and when a unit moves to its data center.
--- After a mismatch, the instance refuses the unit's requests, and runs no job. Migration 25 holds the functions of
--- version 0.1, and later versions have replaced that migration. An invalid checksum therefore stops only version 0.1.
+-- The lockout is recorded in place of the checksum of migration 25, which later migrations have replaced. The platform
+-- reads that record, and refuses a rollback. If version 0.1 starts nevertheless, require_compatible_reader() stops its
+-- requests.
 
 CREATE OR REPLACE FUNCTION is_version_0_1_locked_out()
 RETURNS boolean
@@ -43,14 +43,15 @@ BEGIN
 END
 $$;
 
--- A new database has inline entries from the start. Version 0.1 has never served it, so no rollback is refused.
+-- A new database has inline entries from the start. The time 0 is before every release, so the platform refuses a
+-- rollback to version 0.1.0, but a pipeline can still return to the release that was running before.
 INSERT INTO dujiang_migrations (component, version, checksum)
-SELECT 'bank', 25, 'locked out' FROM ledger_format WHERE is_inline
+SELECT 'bank', 25, 'locked out 0.1.0 at 0' FROM ledger_format WHERE is_inline
 ON CONFLICT DO NOTHING;
 
--- Stops an instance of version 0.1 that has not verified the checksums since the lockout, such as a canary. That
--- version reads an account's history from the view `entries` or from latest_entries(), and books by inserting into
--- that view. All three call this function. Returns true for other sessions, such as a DBA's.
+-- Stops an instance of version 0.1 after the lockout. That version reads an account's history from the view `entries`
+-- or from latest_entries(), and books by inserting into that view. All three call this function. Returns true for other
+-- sessions, such as a DBA's.
 CREATE OR REPLACE FUNCTION require_compatible_reader()
 RETURNS boolean
 LANGUAGE plpgsql STABLE PARALLEL SAFE AS $$

@@ -10,9 +10,8 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
-use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::error::ApiResult;
 use jiff::Timestamp;
 
 use crate::agents;
@@ -52,28 +51,6 @@ const GAUGES: [Gauge; 5] = [
         |report| report.limit_bytes.map(sample),
     ),
 ];
-
-/// Refuses a new feed while hosts may run a version that would neither serve nor prune it.
-pub(crate) struct FeedAdmission;
-
-impl AdmissionStep for FeedAdmission {
-    async fn admit(
-        &self,
-        context: &AdmissionContext<'_>,
-        request: &mut AdmissionRequest<'_>,
-    ) -> ApiResult<()> {
-        let new = request.new.as_ref();
-        if request.old.is_none()
-            && new.is_some_and(|new| new.kind == ChangeFeedSpec::KIND)
-            && context.unguarded().is_platform_upgrading()
-        {
-            return Err(rejected(
-                "a change feed cannot be created during an upgrade of the platform; wait until the upgrade is finalized",
-            ));
-        }
-        Ok(())
-    }
-}
 
 pub(crate) struct FeedMonitor;
 

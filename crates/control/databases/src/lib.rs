@@ -89,9 +89,6 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     extensions.controller(Settings::new("logical-replication"), |_| {
         replication::ReplicationMonitor::default()
     });
-    extensions
-        .admission
-        .push(Box::new(change_feeds::FeedAdmission));
     extensions.controller(Settings::new("change-feeds"), |_| change_feeds::FeedMonitor);
     extensions.controller(Settings::new("integrity-metrics"), |_| {
         dependencies::IntegrityMetrics

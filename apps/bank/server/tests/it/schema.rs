@@ -244,8 +244,6 @@ async fn empty_database_of_version_0_1_permits_a_rollback_until_the_archive_dele
     let world = World::stopped(1).await;
     world.units[0].bank.open_as(&Released).await;
     let admin = world.units[0].postgres.admin().await;
-    let functions = "INSERT INTO dujiang_migrations VALUES ('bank', 25, sha256('functions'))";
-    admin.batch_execute(functions).await.unwrap();
 
     migrate(&admin, &exported_migrations()).await;
     assert_lockout(&admin, false).await;

@@ -1,5 +1,6 @@
 //! Upgrades Dujiang itself: host by host, with a rollback until the upgrade is finalized (ADR 0092).
 
+mod admission;
 mod finalize;
 mod hosts;
 mod preflight;
@@ -19,5 +20,6 @@ pub(crate) fn register(extensions: &mut Extensions) {
     extensions
         .workflows
         .register::<finalize::FinalizeWorkflow>();
+    extensions.admission.push(Box::new(admission::NewKinds));
     extensions.controller(Settings::new("platform-version"), |_| record::Initializer);
 }
