@@ -69,6 +69,11 @@
 {/if}
 
 <style>
+  form {
+    display: grid;
+    gap: var(--s3);
+  }
+
   .setup {
     display: grid;
     gap: var(--s2);
