@@ -149,8 +149,15 @@ async fn staff_works_only_from_its_networks() {
     };
     assert_eq!(from("10.9.0.5").await, 403, "no proxy is trusted yet");
     assert_eq!(member.get("/v1/status").await, 200);
+
+    // From outside, a right password looks like a wrong one, and guesses do not lock the account.
     let mut again = Browser::at(console);
-    assert_eq!(again.sign_in("li", PASSWORD).await.status(), 403);
+    let right = problem(again.sign_in("li", PASSWORD).await).await;
+    for name in ["nobody", "li", "li", "li", "li", "li"] {
+        let wrong = problem(again.sign_in(name, "a wrong password").await).await;
+        assert_eq!((&wrong.code, &wrong.detail), (&right.code, &right.detail));
+    }
+    assert!(server.get("/v1/users/li").await["locked_until"].is_null());
 
     let proxy = "127.0.0.0/8".parse().unwrap();
     server

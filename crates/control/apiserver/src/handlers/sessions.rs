@@ -93,7 +93,6 @@ pub(super) async fn login(
 
     let permit = app.hasher.acquire().await?;
     let user = attempt.check(&app, &permit, request.password).await?;
-    attempt.check_address(&app, &user.value).await?;
     let sign_in = attempt.password_sign_in(&app).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
 
@@ -296,6 +295,17 @@ impl Attempt {
             .filter(|hash| !hash.is_empty())
             .cloned();
         let matches = permit.verify(password, hash).await?;
+
+        // Staff outside the administrators' networks is refused like an unknown user, whatever the password is. Nobody can then
+        // test passwords from there, or lock the staff out.
+        let is_outside = user.as_ref().is_some_and(|user| {
+            restrictions::check_address(app, &user.value.roles, self.from).is_err()
+        });
+        if is_outside {
+            self.reject(app, Code::Forbidden).await?;
+            return Err(self.invalid_credentials(app));
+        }
+
         let has_account = user.is_some();
         if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
             return Ok(user);
@@ -303,10 +313,20 @@ impl Attempt {
 
         self.fail(app, has_account, Code::InvalidCredentials)
             .await?;
-        Err(ApiError::new(
-            Code::InvalidCredentials,
-            "check the user name and password",
-        ))
+        Err(self.invalid_credentials(app))
+    }
+
+    /// The error of a refused password. The error depends only on the client's address, so it reveals nothing about the account.
+    fn invalid_credentials(&self, app: &App) -> ApiError {
+        let cache = app.unguarded_snapshot();
+        let security = &cache.settings().security;
+        let detail = if security.admits_administrator_from(self.from) {
+            "check the user name and password"
+        } else {
+            "check the user name and password; the platform's staff must also use the administrators' network"
+        };
+
+        ApiError::new(Code::InvalidCredentials, detail)
     }
 
     /// Fails, and audits the refusal, if the user name is locked out after too many login `failures`, or if the

@@ -23,6 +23,7 @@ const SECURITY_FIELDS: [(&str, &[&str]); 2] = [
             "policies",
             "oidc",
             "proxies",
+            "console",
             "approve_moves",
             "production",
             "certificates",
@@ -54,11 +55,10 @@ impl AdmissionStep for SecurityAdmission {
         let is_changed = |field: &str| old_security.get(field) != new_security.get(field);
 
         if !request.approved {
-            let holds = |role: Role| request.caller.grants.contains(&role.into());
             let is_separated = context.reader.settings().security.separates_duties();
 
-            if holds(Role::SecurityAdministrator) {
-                if old_rest != new_rest && !holds(Role::Administrator) {
+            if request.caller.holds(Role::SecurityAdministrator) {
+                if old_rest != new_rest && !request.caller.is_administrator() {
                     return Err(forbidden(format!(
                         "a security administrator can change only these fields: {}",
                         join(*fields)

@@ -345,10 +345,15 @@ fn transport(facts: &Facts) -> Finding {
             "let the control hosts reach the gateways' port for clients",
         )
     } else {
-        TRANSPORT.passed(format!(
-            "all {} ports for clients have refused plain HTTP",
-            facts.refuses_plain_http.len()
-        ))
+        let count = facts.refuses_plain_http.len();
+        let settings = facts.settings.as_ref();
+        let has_console_tls = settings.is_some_and(|settings| settings.spec.console.tls.is_some());
+
+        TRANSPORT.passed(if has_console_tls {
+            format!("all {count} ports for clients have refused plain HTTP, and the console is set to use TLS")
+        } else {
+            format!("all {count} ports for clients have refused plain HTTP; the console has no TLS, and listens only on loopback addresses")
+        })
     }
 }
 

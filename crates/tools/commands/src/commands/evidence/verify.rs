@@ -86,7 +86,8 @@ fn verify_file(path: &Path, keys: &[PublicKey]) -> Result<Verification, Failure>
     let envelope: Option<Envelope> = embedded.or_else(|| serde_json::from_str(&text).ok());
 
     let Some(envelope) = envelope else {
-        let detail = "the file contains no signed report".to_owned();
+        let detail = "the file contains no signed report; save one with `dujiang evidence export`"
+            .to_owned();
         return Ok(Verification {
             subject: name,
             valid: false,
