@@ -242,8 +242,11 @@ impl Replica {
 
         self.files.drift().record(FENCE, "altered object");
         let altered = format!("dujiang_altered_{}", Timestamp::now().as_millisecond());
+
+        // The old event trigger would fire on the new schema's CREATE EXTENSION, and call a function that does not exist yet.
         let repair = format!(
-            "DROP EXTENSION IF EXISTS pg_stat_statements CASCADE; CREATE SCHEMA IF NOT EXISTS dujiang;
+            "DROP EVENT TRIGGER IF EXISTS dujiang_create_extension;
+             DROP EXTENSION IF EXISTS pg_stat_statements CASCADE; CREATE SCHEMA IF NOT EXISTS dujiang;
              ALTER SCHEMA dujiang RENAME TO {altered}; {} {}
              DO $$ BEGIN
                 INSERT INTO dujiang.promotions SELECT epoch, complete_until, is_pending FROM {altered}.promotions;

@@ -8,7 +8,7 @@ DECLARE
     is_permanent boolean;
 BEGIN
     IF TG_TAG = 'REFRESH MATERIALIZED VIEW' OR (pg_trigger_depth() > 0 OR is_agent OR session_user = 'dujiang_maintenance')
-        AND NOT EXISTS (SELECT FROM pg_class WHERE relname = 'import' AND relnamespace = 'dujiang'::regnamespace)
+        AND NOT EXISTS (SELECT FROM pg_class WHERE relname = 'import' AND relnamespace = to_regnamespace('dujiang'))
     THEN
         RETURN;
     ELSIF TG_EVENT = 'sql_drop' THEN
