@@ -46,15 +46,21 @@ export function putResource(plural: string, draft: ResourceDraft, original: Reso
   return send<Resource>('PUT', apiPath(plural, name) + query, body, precondition(original?.metadata.revision));
 }
 
-/** Like `putResource`, but a change of the status alone, which also raises the revision, is no conflict. */
-export async function updateResource(plural: string, draft: ResourceDraft, original: Resource, dryRun: boolean) {
+/** Returns the stored resource if only its status has changed, which also raises the revision. Otherwise returns `original`, whose revision then conflicts. */
+async function withCurrentStatus(plural: string, original: Resource) {
   const current = await get<Resource>(apiPath(plural, idOf(original.metadata)));
   const isUnchanged = current.metadata.uid === original.metadata.uid && changedFields(toDraft(original), toDraft(current)).length === 0;
-  return putResource(plural, draft, isUnchanged ? current : original, dryRun);
+  return isUnchanged ? current : original;
+}
+
+/** Like `putResource`, but a change of the status alone is no conflict. */
+export async function updateResource(plural: string, draft: ResourceDraft, original: Resource, dryRun: boolean) {
+  return putResource(plural, draft, await withCurrentStatus(plural, original), dryRun);
 }
 
 /** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */
-export function deleteResource(plural: string, { metadata }: Resource, dryRun: boolean, cascade: boolean) {
+export async function deleteResource(plural: string, original: Resource, dryRun: boolean, cascade: boolean) {
+  const { metadata } = await withCurrentStatus(plural, original);
   const path = `${apiPath(plural, idOf(metadata))}?dry_run=${dryRun}&cascade=${cascade}`;
   return send<Resource | undefined>('DELETE', path, undefined, precondition(metadata.revision));
 }
