@@ -39,9 +39,9 @@ const HISTORY: &str = "
     UPDATE accounts SET balance_minor = $DAYS;
     UPDATE business_day SET aggregated_through = setval('entry_number', (SELECT max(entry) + 2 FROM history));
     RESET session_replication_role";
-/// The buffers, the calls and the generic plans of each of the bank's statements, including its triggers.
+/// The buffers and the calls of each of the bank's statements, including its triggers.
 const BUFFERS: &str = "
-    SELECT query, shared_blks_hit + shared_blks_read, calls, greatest(plans, 1) FROM dujiang.pg_stat_statements
+    SELECT query, shared_blks_hit + shared_blks_read, calls FROM dujiang.pg_stat_statements
     WHERE userid = 'app'::regrole AND calls > 0";
 /// The factor by which a statement's buffer count may grow with the ledger's age. It allows one more index level in
 /// each lookup, and the catalog reads of a session's first call.
@@ -49,6 +49,8 @@ const GROWTH_MAX: i64 = 2;
 /// The number of extra buffers that a statement may read on top of `GROWTH_MAX`. A scan of the turnovers, or of the
 /// smallest index on ten years of entries, reads more.
 const BUFFERS_IGNORED: i64 = 40;
+/// The number of measurements in which a statement must have grown before the test fails.
+const MEASUREMENTS_MAX: usize = 3;
 
 struct Cost {
     locks: i64,
@@ -59,8 +61,6 @@ struct Cost {
 struct Usage {
     buffers: i64,
     calls: i64,
-    /// How many calls had to plan the statement. With generic plans, these are the first calls of the sessions.
-    first_calls: i64,
 }
 
 /// Runs the same business day on a ledger with `days` of history.
@@ -84,12 +84,6 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
     unit.postgres.restart().await;
 
     let admin = unit.postgres.admin().await;
-    if plan_cache_mode == "force_generic_plan" {
-        admin
-            .batch_execute("ALTER ROLE app SET pg_stat_statements.track_planning = on")
-            .await
-            .unwrap();
-    }
     admin
         .batch_execute(&HISTORY.replace("$DAYS", &days.to_string()))
         .await
@@ -114,7 +108,6 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
         let usage = Usage {
             buffers: row.get(1),
             calls: row.get(2),
-            first_calls: row.get(3),
         };
         (row.get(0), usage)
     });
@@ -221,9 +214,29 @@ async fn locks(admin: &Client) -> i64 {
         .get(0)
 }
 
-/// Compares the costs of a young and an old ledger, with `mode` as PostgreSQL's `plan_cache_mode`.
-#[expect(clippy::print_stdout, reason = "the counts explain a failure")]
+/// Fails if a statement reads more on the old ledger in every one of several measurements.
+///
+/// PostgreSQL counts a session's first reads of the catalog together with the statement's own reads. Timing decides which
+/// session runs which statement, so those reads inflate another statement in each measurement. A scan of old data is
+/// the same in all measurements.
 async fn assert_age_costs_nothing(mode: &str) {
+    let mut grown = grown_statements(mode).await;
+    for _ in 1..MEASUREMENTS_MAX {
+        if grown.is_empty() {
+            break;
+        }
+
+        let again = grown_statements(mode).await;
+        grown.retain(|sql, _| again.contains_key(sql));
+    }
+
+    assert!(grown.is_empty(), "{mode}: {grown:#?}");
+}
+
+/// Compares the costs of a young and an old ledger, with `mode` as PostgreSQL's `plan_cache_mode`. Returns the statements
+/// that have read more, each with its buffers per call on the young and on the old ledger.
+#[expect(clippy::print_stdout, reason = "the counts explain a failure")]
+async fn grown_statements(mode: &str) -> BTreeMap<String, (i64, i64)> {
     let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));
     assert_eq!(old.locks, young.locks);
     assert!(
@@ -240,19 +253,15 @@ async fn assert_age_costs_nothing(mode: &str) {
 
         // A session's first call also reads the catalog, and a background job's number of calls depends on timing.
         // That fixed cost must not be spread over more calls on the young ledger than on the old ledger.
-        // Timing also decides how many sessions of the pool run a statement, and each session pays that cost.
-        let first_calls = young.first_calls.max(old.first_calls);
-        let before = young.buffers * first_calls / young.first_calls / young.calls.min(old.calls);
+        let before = young.buffers / young.calls.min(old.calls);
         let after = old.buffers / old.calls;
         println!(
             "{before} -> {after}: {:.100}",
             sql.trim().replace('\n', " ")
         );
-        (after > before * GROWTH_MAX + BUFFERS_IGNORED)
-            .then(|| format!("{before} -> {after} buffers: {sql}"))
+        (after > before * GROWTH_MAX + BUFFERS_IGNORED).then(|| (sql.clone(), (before, after)))
     });
-    let grown: Vec<_> = grown.collect();
-    assert!(grown.is_empty(), "{mode}:\n{}", grown.join("\n"));
+    grown.collect()
 }
 
 #[tokio::test]
