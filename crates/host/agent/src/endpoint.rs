@@ -1,6 +1,6 @@
 //! Sends reports to one control server, and detects when that server stalls.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(crate) struct Endpoint {
     /// An API client for only this server, which therefore never retries on another server.
     client: Client,
     in_flight: AtomicUsize,
+    /// Whether the latest report was not sent to this server, because too many earlier reports were unanswered.
+    has_missed_report: AtomicBool,
     /// Notified when the server lacks the host's work report.
     pub(crate) needs_work_report: Arc<Notify>,
     /// The time since which a report has been pending without any response from the server.
@@ -34,6 +36,7 @@ impl Endpoint {
         Self {
             client,
             in_flight: AtomicUsize::new(0),
+            has_missed_report: AtomicBool::new(false),
             needs_work_report: Arc::default(),
             waiting_since: Mutex::default(),
         }
@@ -55,7 +58,13 @@ impl Endpoint {
             lock(&self.waiting_since).get_or_insert_with(Instant::now);
         }
 
+        self.has_missed_report.store(!reserved, Ordering::Relaxed);
         reserved
+    }
+
+    /// Whether [`Self::try_reserve`] has refused the latest report, so that this server's view of the host is outdated.
+    pub(crate) fn has_missed_report(&self) -> bool {
+        self.has_missed_report.load(Ordering::Relaxed)
     }
 
     /// Sends the agent's report to this control server, and returns the reply with the granted leases. Releases the
@@ -118,7 +127,14 @@ mod tests {
     fn limits_reports_in_flight() {
         let endpoint = endpoint();
         assert!((0..REPORTS_MAX).all(|_| endpoint.try_reserve()));
+        assert!(!endpoint.has_missed_report());
+
         assert!(!endpoint.try_reserve());
+        assert!(endpoint.has_missed_report());
+
+        endpoint.in_flight.fetch_sub(1, Ordering::AcqRel);
+        assert!(endpoint.try_reserve());
+        assert!(!endpoint.has_missed_report());
     }
 
     #[test]

@@ -83,9 +83,6 @@ pub(crate) struct Reporter {
     resources: watch::Receiver<ResourceCache>,
     sequence: u64,
     responses: (mpsc::Sender<ReportResponse>, mpsc::Receiver<ReportResponse>),
-    /// True if the last report was not sent to some control server, because too many earlier reports to that server
-    /// were still unanswered.
-    skipped: bool,
     /// When the control plane's leader last accepted a report, moved back by the time by which the leader shortened the
     /// leases. `None` until the first such response.
     leader_seen_at: Option<Instant>,
@@ -105,7 +102,6 @@ impl Reporter {
             resources,
             sequence: 0,
             responses: mpsc::channel(RESPONSES_MAX),
-            skipped: false,
             leader_seen_at: None,
             started: Instant::now(),
             errors: BTreeMap::new(),
@@ -164,7 +160,6 @@ impl Reporter {
             return;
         };
 
-        self.skipped = false;
         let timing = self.timing();
         for server in self.shared.servers() {
             server.check_stalled(Instant::now(), &timing);
@@ -178,8 +173,6 @@ impl Reporter {
                     timing,
                     self.responses.0.clone(),
                 ));
-            } else {
-                self.skipped = true;
             }
         }
     }
@@ -272,7 +265,10 @@ impl Reporter {
     }
 
     /// Handles a control server's response to a report, and applies the leases that the leader has granted. Returns
-    /// true if the next report should be sent early, because some server was too busy for the last report.
+    /// true if the next report should be sent early, because this server was too busy for the last report.
+    ///
+    /// Only the server that has missed a report may bring the next report forward. An unreachable server misses every
+    /// report, so the responses of the other servers would cause reports without a pause.
     fn handle_response(&mut self, response: ReportResponse) -> bool {
         if response
             .result
@@ -294,7 +290,8 @@ impl Reporter {
             ),
             Err(error) => drop(self.errors.insert(response.server.url(), chain(&error))),
         }
-        self.skipped
+
+        response.server.has_missed_report()
     }
 
     fn handle_leader_reply(&mut self, reply: AgentReply, sent_ms: u64) {

@@ -1,13 +1,16 @@
 //! Partitions a data center whose processes keep running, and checks that its primary is fenced.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use dujiang_api::host::HostSpec;
 use dujiang_bank_tools::load::{Options, RetryPolicy};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_hooks::journal::{self, Line, Outcome};
 use dujiang_lab::topology::Lab;
 use dujiang_lab::tunnels;
+use dujiang_local::data_dir::operator_file;
+use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
@@ -26,9 +29,29 @@ const SHORT: RetryPolicy = RetryPolicy {
     timeout: Duration::from_secs(2),
     attempts: 1,
 };
+/// An agent reports about once per second, and also when a replica changes. More reports than this are a flood.
+const REPORTS_PER_SECOND_MAX: f64 = 10.0;
+
+/// The number of reports that the leader has accepted from the agent of guiyang-1.
+async fn reports_sent(cluster: &Cluster) -> f64 {
+    let identity = Identity::from_file(&operator_file(cluster.data())).unwrap();
+    let client = http_client(&identity, AllowedPeers::roles(&[Role::Agent])).unwrap();
+    let url = format!(
+        "https://{}:{}/metrics",
+        cluster.host(2),
+        HostSpec::PORT_AGENT
+    );
+
+    let response = client.build().unwrap().get(url).send().await.unwrap();
+    let metrics = response.text().await.unwrap();
+    let mut lines = metrics.lines();
+    let count = lines.find_map(|line| line.strip_prefix("dujiang_agent_reports_sent_total "));
+    count.unwrap().parse().unwrap()
+}
 
 /// Checks that an isolated primary stops before a standby is promoted. Clients inside the partition keep calling their
-/// gateway. Their last successful response and the old primary's shutdown must both precede the promotion.
+/// gateway. Their last successful response and the old primary's shutdown must both precede the promotion. Also checks that
+/// an unreachable control server does not make an agent flood the other servers with reports.
 #[test]
 #[ignore = "engines: needs network namespaces"]
 fn isolated_primary_stops_before_promotion() {
@@ -85,8 +108,16 @@ fn isolated_primary_stops_before_promotion() {
                 stays.then(|| "no failover yet".to_owned())
             });
             failover.await.unwrap();
+
             // The isolated clients continue, and none of their requests may succeed.
+            let counting = Instant::now();
+            let reports_before = reports_sent(&cluster).await;
             tokio::time::sleep(Duration::from_secs(5)).await;
+            let reports = reports_sent(&cluster).await - reports_before;
+            let report_rate = reports / counting.elapsed().as_secs_f64();
+            println!("an agent sends {report_rate:.1} reports per second");
+            assert!(report_rate < REPORTS_PER_SECOND_MAX);
+
             let healed = Timestamp::now();
             lab.heal();
             cluster.wait_healthy().await.unwrap();
