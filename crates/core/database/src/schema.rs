@@ -40,8 +40,9 @@ impl SchemaState {
 
 /// A database's record that an earlier version of its application cannot use its data.
 ///
-/// The record replaces the checksum of a migration that only the earlier version has, because that version verifies
-/// nothing else. The record names the version and the Unix time, as in `locked out 0.1.0 at 1767225600`.
+/// The record replaces the checksum of a migration that only the earlier version has, so the platform finds the record
+/// when it reads the applied migrations. The record names the version and the Unix time, as in
+/// `locked out 0.1.0 at 1767225600`. The application itself must keep the earlier version away from the data.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Lockout {
     /// The version that is locked out, such as `0.1.0`.

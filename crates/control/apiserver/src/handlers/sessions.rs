@@ -298,12 +298,14 @@ impl Attempt {
 
         // Staff outside the administrators' networks is refused like an unknown user, whatever the password is. Nobody can then
         // test passwords from there, or lock the staff out.
-        let is_outside = user.as_ref().is_some_and(|user| {
-            restrictions::check_address(app, &user.value.roles, self.from).is_err()
-        });
-        if is_outside {
-            self.reject(app, Code::Forbidden).await?;
-            return Err(self.invalid_credentials(app));
+        if let Some(user) = &user
+            && let Err(error) = self.check_address(app, &user.value).await
+        {
+            return Err(if error.is_transient() {
+                error
+            } else {
+                self.invalid_credentials(app)
+            });
         }
 
         let has_account = user.is_some();
