@@ -10,8 +10,10 @@ from .sources import digest
 
 # The programs of a platform, the fault injector, and the stand-in for the next release.
 PROGRAMS = ["dujiang", "dujiang-launcher", "dujiang-bank", "dujiang-bank-tools", "dujiang-lists", "chaos", "examples/dujiang-next"]
-# `scripts/install-deps` and `make sm-tls` put these engines into the build directory, because agents prefer a program beside their own.
-LINKED_ENGINES = ["prometheus", "weed", "dujiang-sm-tls"]
+# `make sm-tls` builds this program. A debug build may lack it.
+SM_TLS = "dujiang-sm-tls"
+# `scripts/install-deps` puts these engines into the build directory, because agents prefer a program beside their own.
+LINKED_ENGINES = ["prometheus", "weed"]
 
 
 def stamp(path):
@@ -101,6 +103,8 @@ class Builds:
         (self.programs / "examples").mkdir(parents=True)
         for name in PROGRAMS:
             shutil.copy2(built / name, self.programs / name)
+        if (built / SM_TLS).exists():
+            shutil.copy2(built / SM_TLS, self.programs / SM_TLS)
         for name in LINKED_ENGINES:
             if (built / name).exists():
                 (self.programs / name).symlink_to((built / name).resolve())
