@@ -34,6 +34,7 @@ export interface Notice {
     | { name: 'store' }
     | { name: 'storeMember'; host: string; state: MemberState }
     | { name: 'unknownUnits'; host: string; units: string[] }
+    | { name: 'missingIpv6'; host: string; address: string }
     | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
   detail: string;
@@ -111,9 +112,10 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' }, '', metadata.scope);
   }
   if (status.version?.target) add('warning', { name: 'upgrade', version: status.version.target });
-  for (const [host, { dc, member, reporting, unknown_units: units = [] }] of Object.entries(status.hosts ?? {})) {
+  for (const [host, { dc, member, reporting, unknown_units: units = [], missing_ipv6_address: address }] of Object.entries(status.hosts ?? {})) {
     if (!reporting && status.agents[dc]?.reporting) add('critical', { name: 'host', host });
     if (units.length > 0) add('warning', { name: 'unknownUnits', host, units });
+    if (reporting && address) add('warning', { name: 'missingIpv6', host, address });
     if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host, state: member.state }, member.message);
   }
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);

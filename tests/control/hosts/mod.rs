@@ -1,5 +1,6 @@
 //! The hosts service: assignments, tasks, durable caches and buckets.
 
+mod addresses;
 mod assignments;
 mod buckets;
 mod caches;

@@ -92,6 +92,8 @@ function notice(subject: Notice['subject']): string {
       return `The upgrade to Dujiang ${subject.version} is not finalized`;
     case 'unknownUnits':
       return `Host ${subject.host} has files of ${subject.units.join(', ')}, which the restored store lacks. Create those units again to see their data and imports`;
+    case 'missingIpv6':
+      return `Host ${subject.host} does not have the IPv6 address ${subject.address}, so DNS does not announce the address. Configure the address on the host, or correct ipv6_address`;
     case 'unreadable':
       return `The resource ${subject.key} is unreadable, which suspends most controllers`;
   }

@@ -91,6 +91,8 @@ function notice(subject: Notice['subject']): string {
       return `平台升级至 ${subject.version} 尚未确认，仍可回滚`;
     case 'unknownUnits':
       return `主机 ${subject.host} 上有 ${subject.units.join('、')} 的文件，但恢复后的控制存储中没有记录。请重新创建这些单元，以查看其数据和导入状态`;
+    case 'missingIpv6':
+      return `主机 ${subject.host} 上没有 IPv6 地址 ${subject.address}，因此 DNS 不会公布该地址。请在主机上配置该地址，或更正 ipv6_address`;
     case 'unreadable':
       return `资源 ${subject.key} 无法读取，多数控制器已暂停`;
   }

@@ -149,6 +149,7 @@ fn hosts(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<HostId, HostView>
                 unknown_units: seen.map_or_else(Vec::new, |seen| {
                     unknown_units(cache, &seen.report.unassigned_units)
                 }),
+                missing_ipv6_address: host.missing_ipv6_address(),
                 version: observed.version_of(name),
                 member: MemberReport::of(&host.spec, if reporting { member } else { None }),
                 reporting,

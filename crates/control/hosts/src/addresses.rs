@@ -1,7 +1,10 @@
 //! Records the addresses that an agent reports in its host's status.
 //!
-//! The flow policy keeps tenants' outbound access away from these addresses. They are stored, because the policy must also
-//! hold while the agent is silent, and after a change of the leader.
+//! The flow policy keeps tenants' outbound access away from the IPv4 addresses, and DNS announces only a reported IPv6
+//! address. The addresses are stored, because both rules must also hold while the agent is silent, and after a change of
+//! the leader.
+
+use std::net::IpAddr;
 
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_control_core::Cluster;
@@ -11,7 +14,7 @@ use dujiang_types::HostId;
 
 use crate::reports::work_report;
 
-/// The controller of `status.other_addresses`. Its queue keys are the names of hosts.
+/// The controller of `status.other_addresses` and `status.ipv6_address`. Its queue keys are the names of hosts.
 pub(crate) struct AddressRecorder;
 
 impl AddressRecorder {
@@ -43,14 +46,21 @@ fn updated_host(cluster: &Cluster, id: &HostId) -> Option<Host> {
     let cache = cluster.unguarded_snapshot();
     let stored = cache.get::<HostSpec>(id.as_str())?;
 
-    let reported = report.addresses.as_ref()?.iter().copied();
-    let others: Vec<_> = reported
-        .filter(|address| *address != stored.spec.address)
-        .collect();
+    let reported = report.addresses.as_ref()?;
+    let other_ipv4 = |address: &IpAddr| match address {
+        IpAddr::V4(ipv4) if *address != stored.spec.address => Some(*ipv4),
+        _ => None,
+    };
+    let others: Vec<_> = reported.iter().filter_map(other_ipv4).collect();
+    let ipv6 = stored
+        .spec
+        .ipv6_address
+        .filter(|address| reported.contains(&IpAddr::V6(*address)));
 
-    (others != stored.status.other_addresses).then(|| {
+    (others != stored.status.other_addresses || ipv6 != stored.status.ipv6_address).then(|| {
         let mut host = stored.clone();
         host.status.other_addresses = others;
+        host.status.ipv6_address = ipv6;
         host
     })
 }

@@ -108,6 +108,7 @@ async fn get_agent_status(
         phase: record.status.phase,
         credential_problem: None,
         unknown_units: Vec::new(),
+        missing_ipv6_address: record.missing_ipv6_address(),
         version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, if reporting { member } else { None }),
         reporting,

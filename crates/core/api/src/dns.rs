@@ -144,6 +144,15 @@ pub struct DnsEndpoint {
     pub drained: bool,
 }
 
+/// The kind of address that a DNS query asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AddressFamily {
+    /// An A record, which every gateway has.
+    Ipv4,
+    /// An AAAA record, which only a gateway with an `ipv6_address` has.
+    Ipv6,
+}
+
 impl DnsTable {
     /// The region to which the DNS spec assigns a client's address, by the longest matching range; `None` if no range
     /// contains the address.
@@ -171,9 +180,10 @@ impl DnsTable {
     ///
     /// Drained gateways and gateways with weight 0 are excluded. Reachable gateways are preferred, and among these the
     /// gateways in the client's region. If no gateway is reachable, all count as reachable, because the fault is
-    /// probably local.
+    /// probably local. For IPv6, a distant gateway with such an address is better than a near gateway without one.
     pub fn candidates(
         &self,
+        family: AddressFamily,
         region: Option<&RegionId>,
         unreachable: &BTreeSet<HostId>,
     ) -> Vec<(&HostId, &DnsEndpoint, u16)> {
@@ -190,11 +200,15 @@ impl DnsTable {
             .copied()
             .collect();
 
-        let reachable = if reachable.is_empty() {
+        let mut reachable = if reachable.is_empty() {
             eligible
         } else {
             reachable
         };
+        if family == AddressFamily::Ipv6 {
+            reachable.retain(|(_, endpoint, _)| endpoint.ipv6_address.is_some());
+        }
+
         let local: Vec<_> = reachable
             .iter()
             .filter(|(_, endpoint, _)| Some(&endpoint.region) == region)
@@ -205,16 +219,17 @@ impl DnsTable {
     }
 
     /// Chooses the gateway that a DNS response names for a client in `region`: a data center in proportion to its
-    /// weight, and then one of its gateways. `draw` must be uniformly random. `None` if every gateway is drained or has
-    /// weight 0.
+    /// weight, and then one of its gateways. `draw` must be uniformly random. `None` if there are no
+    /// [candidates](Self::candidates).
     pub fn pick(
         &self,
+        family: AddressFamily,
         region: Option<&RegionId>,
         unreachable: &BTreeSet<HostId>,
         draw: u64,
     ) -> Option<(&HostId, &DnsEndpoint)> {
         let mut data_centers = BTreeMap::<_, (u64, Vec<_>)>::new();
-        for (host, endpoint, weight) in self.candidates(region, unreachable) {
+        for (host, endpoint, weight) in self.candidates(family, region, unreachable) {
             data_centers
                 .entry(&endpoint.dc)
                 .or_insert((weight.into(), Vec::new()))
@@ -416,7 +431,7 @@ mod tests {
 
             let unreachable = unreachable.iter().map(|name| host(name)).collect();
             let from = from.map(region);
-            let selected = table.candidates(from.as_ref(), &unreachable);
+            let selected = table.candidates(AddressFamily::Ipv4, from.as_ref(), &unreachable);
             let selected: Vec<&str> = selected.iter().map(|(dc, ..)| dc.as_str()).collect();
             assert_eq!(selected.join(" "), *expected, "{case}");
         }
@@ -427,8 +442,9 @@ mod tests {
         let mut table = table();
         let north = region("north");
         let count = |table: &DnsTable, name: &str| {
-            let selected =
-                (0..400).filter_map(|draw| table.pick(Some(&north), &BTreeSet::new(), draw));
+            let selected = (0..400).filter_map(|draw| {
+                table.pick(AddressFamily::Ipv4, Some(&north), &BTreeSet::new(), draw)
+            });
             selected.filter(|(dc, _)| dc.as_str() == name).count()
         };
         assert_eq!((count(&table, "a"), count(&table, "b")), (300, 100));
@@ -437,6 +453,27 @@ mod tests {
         assert_eq!((count(&table, "a"), count(&table, "b")), (0, 400));
 
         table.gateways.clear();
-        assert_eq!(table.pick(None, &BTreeSet::new(), 1), None);
+        assert_eq!(
+            table.pick(AddressFamily::Ipv4, None, &BTreeSet::new(), 1),
+            None
+        );
+    }
+
+    #[test]
+    fn picks_for_ipv6_only_a_reachable_gateway_with_such_an_address() {
+        let mut table = table();
+        table.gateways.get_mut(&host("c")).unwrap().ipv6_address = "2001:db8::3".parse().ok();
+        let north = region("north");
+
+        for draw in 0..20 {
+            let picked = table.pick(AddressFamily::Ipv6, Some(&north), &BTreeSet::new(), draw);
+            assert_eq!(picked.unwrap().0.as_str(), "c");
+        }
+
+        let unreachable = BTreeSet::from([host("c")]);
+        assert_eq!(
+            table.pick(AddressFamily::Ipv6, Some(&north), &unreachable, 0),
+            None
+        );
     }
 }

@@ -40,7 +40,8 @@ pub struct HostSpec {
     /// The advertised address, within the data center's network. The host's certificates are issued for it.
     #[schema(value_type = String, example = "10.1.0.11")]
     pub address: IpAddr,
-    /// An IPv6 address of the host, on which its gateways also accept clients. DNS advertises it in AAAA records.
+    /// An IPv6 address of the host, on which its gateways also accept clients. DNS announces the address in AAAA
+    /// records while the host has the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "2001:db8:1::11")]
     pub ipv6_address: Option<Ipv6Addr>,
@@ -120,7 +121,29 @@ pub struct HostStatus {
     /// The host's IPv4 addresses besides `spec.address`, as its agent last reported them. Outbound access cannot reach them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub other_addresses: Vec<std::net::Ipv4Addr>,
+    pub other_addresses: Vec<Ipv4Addr>,
+    /// `spec.ipv6_address`, if the host's agent has last reported that the host has this address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub ipv6_address: Option<Ipv6Addr>,
+}
+
+impl Host {
+    /// The IPv6 address that DNS may announce: `spec.ipv6_address`, once the agent has found that address on the host.
+    pub fn confirmed_ipv6_address(&self) -> Option<Ipv6Addr> {
+        let confirmed = self.status.ipv6_address;
+        self.spec
+            .ipv6_address
+            .filter(|address| Some(*address) == confirmed)
+    }
+
+    /// `spec.ipv6_address`, if the agent has not found that address on the host.
+    pub fn missing_ipv6_address(&self) -> Option<Ipv6Addr> {
+        let confirmed = self.status.ipv6_address;
+        self.spec
+            .ipv6_address
+            .filter(|address| Some(*address) != confirmed)
+    }
 }
 
 /// The maintenance phase of a host, such as active, cordoned or drained. The phase determines whether the host accepts

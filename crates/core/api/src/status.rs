@@ -1,6 +1,7 @@
 //! The response of `GET /v1/status`: stored resources combined with the latest reports.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 
 use dujiang_types::version::PlatformVersion;
 use dujiang_types::{DcId, HostId, Revision, UnitId};
@@ -165,6 +166,10 @@ pub struct HostView {
     /// of the control store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_units: Vec<UnitId>,
+    /// The host's `spec.ipv6_address`, if the agent has not found that address on the host. DNS does not announce it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub missing_ipv6_address: Option<Ipv6Addr>,
 }
 
 /// The combined status of the agents of a data center. The agents count as reporting if at least one agent reports.

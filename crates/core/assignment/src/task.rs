@@ -10,7 +10,7 @@
 //! the success. A new leader finds the stored task and reads that outcome, so no second backup starts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use dujiang_api::command::CommandRequest;
@@ -165,9 +165,9 @@ pub struct WorkReport {
     /// The report of the host's S3 gateway, if the host belongs to the object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Arc<StorageReport>>,
-    /// The IPv4 addresses of the host's interfaces, without loopback addresses; `None` if the agent does not know them.
+    /// The IP addresses of the host's interfaces; `None` if the agent does not know them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub addresses: Option<BTreeSet<Ipv4Addr>>,
+    pub addresses: Option<BTreeSet<IpAddr>>,
 }
 
 impl WorkReport {

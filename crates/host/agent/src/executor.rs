@@ -1,7 +1,7 @@
 //! Carries out the tasks of the host's assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,7 +147,7 @@ impl Executor for HostExecutor {
         }
     }
 
-    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
+    fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         crate::host_addresses::current()
     }
 

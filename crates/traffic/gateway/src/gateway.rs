@@ -1,5 +1,6 @@
 //! Gateway lifecycle: binds the listeners, starts the threads and shuts them down.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
@@ -75,7 +76,7 @@ impl Sockets {
             admin: admin_address,
         };
 
-        let mut ipv6 = listen_on_ipv6(options, clients_address.port(), threads).into_iter();
+        let mut ipv6 = listen_on_ipv6(options, clients_address.port(), threads)?.into_iter();
         let mut mesh = mesh.into_iter();
         let workers = clients.into_iter().map(|first| Listeners {
             clients: std::iter::once(first).chain(ipv6.next()).collect(),
@@ -90,19 +91,23 @@ impl Sockets {
     }
 }
 
-/// Binds one listener per thread on the host's IPv6 address, if it has one. A failure is only logged, so that a host
-/// whose kernel has IPv6 turned off keeps serving its IPv4 clients. `dujiang doctor` reports such a host.
-fn listen_on_ipv6(options: &Options, port: u16, threads: usize) -> Vec<TcpListener> {
+/// Binds one listener per thread on the host's IPv6 address, if it has one.
+///
+/// A host whose kernel has no IPv6 keeps serving its IPv4 clients: its agent does not find the address, so DNS does not
+/// announce the address, and the status has a warning. A port conflict is an error, as for IPv4, because DNS would send
+/// clients to the other process.
+fn listen_on_ipv6(options: &Options, port: u16, threads: usize) -> Result<Vec<TcpListener>, Error> {
     let Some(address) = options.listen_ipv6 else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
 
     match listen::shared(SocketAddr::from((address, port)), threads) {
-        Ok((listeners, _)) => listeners,
-        Err(error) => {
-            tracing::error!(?error, "cannot listen on the host's IPv6 address");
-            Vec::new()
+        Ok((listeners, _)) => Ok(listeners),
+        Err(Error::Listen { source, .. }) if source.kind() != ErrorKind::AddrInUse => {
+            tracing::error!(error = %source, "cannot listen on the host's IPv6 address");
+            Ok(Vec::new())
         }
+        Err(error) => Err(error),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -508,7 +508,7 @@ impl Executor for HostState {
         Box::pin(self.run_task(work, task))
     }
 
-    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
+    fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         let world = self.options.world.state();
         world.addresses.get(&self.options.name).cloned()
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::mem::take;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
@@ -70,7 +70,7 @@ pub struct WorldState {
     /// The hosts that send no reports, and whose replicas do not stream.
     pub down: BTreeSet<HostId>,
     /// The addresses that each host reports for its interfaces.
-    pub addresses: BTreeMap<HostId, BTreeSet<Ipv4Addr>>,
+    pub addresses: BTreeMap<HostId, BTreeSet<IpAddr>>,
     /// The hosts on which the package of the next release is installed.
     pub with_next_build: BTreeSet<HostId>,
     /// The version of Dujiang that each host has switched to.

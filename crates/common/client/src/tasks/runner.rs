@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,8 +46,8 @@ pub trait Executor: Send + Sync {
         None
     }
 
-    /// Returns the IPv4 addresses of this host, without loopback addresses; `None` if they are unknown. Called often.
-    fn addresses(&self) -> Option<BTreeSet<Ipv4Addr>> {
+    /// Returns the IP addresses of this host; `None` if they are unknown. Called often.
+    fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         None
     }
 }

@@ -369,7 +369,7 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
             dc: host.spec.dc.clone(),
             region: dc.spec.region.clone(),
             address: host.spec.address,
-            ipv6_address: host.spec.ipv6_address,
+            ipv6_address: host.confirmed_ipv6_address(),
             health: host.spec.gateway_admin_address(),
             drained: drained.contains(name),
         };

@@ -454,6 +454,7 @@ fn notes(status: &Status) -> Vec<Cell> {
         .into_iter()
         .chain(version_warnings(status))
         .chain(unknown_unit_warnings(status))
+        .chain(ipv6_warnings(status))
     {
         add(Tone::Warning, warning);
     }
@@ -482,6 +483,17 @@ fn unknown_unit_warnings(status: &Status) -> impl Iterator<Item = String> {
             "host {name} has files of {}, which the restored store lacks, and whose imports may have left their sources sealed or with a replication slot; create those units again, or remove their directories",
             format::join(&host.unknown_units)
         )
+    })
+}
+
+/// One warning for each reporting host that does not have the IPv6 address of its spec.
+fn ipv6_warnings(status: &Status) -> impl Iterator<Item = String> {
+    let reporting = status.hosts.iter().filter(|(_, host)| host.reporting);
+    reporting.filter_map(|(name, host)| {
+        let address = host.missing_ipv6_address?;
+        Some(format!(
+            "host {name} does not have the IPv6 address {address}, so DNS does not announce the address; configure the address on the host, or correct `ipv6_address`"
+        ))
     })
 }
 

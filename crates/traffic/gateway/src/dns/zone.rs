@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use dujiang_api::dns::DnsTable;
+use dujiang_api::dns::{AddressFamily, DnsTable};
 use dujiang_types::HostId;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption, NSIDPayload};
@@ -161,23 +161,26 @@ fn fill(
     let region = context
         .dns_table
         .region_of(subnet.unwrap_or(context.client_ip));
-    if is_service
-        && let Some((_, gateway)) =
-            context
-                .dns_table
-                .pick(region, context.unreachable, context.random)
-    {
-        if wants(RecordType::A)
-            && let IpAddr::V4(address) = gateway.address
-        {
-            add(RData::A(A(address)));
-        }
+    let pick = |family| {
+        context
+            .dns_table
+            .pick(family, region, context.unreachable, context.random)
+    };
 
-        if wants(RecordType::AAAA)
-            && let Some(address) = gateway.ipv6_address
-        {
-            add(RData::AAAA(AAAA(address)));
-        }
+    if is_service
+        && wants(RecordType::A)
+        && let Some((_, gateway)) = pick(AddressFamily::Ipv4)
+        && let IpAddr::V4(address) = gateway.address
+    {
+        add(RData::A(A(address)));
+    }
+
+    if is_service
+        && wants(RecordType::AAAA)
+        && let Some((_, gateway)) = pick(AddressFamily::Ipv6)
+        && let Some(address) = gateway.ipv6_address
+    {
+        add(RData::AAAA(AAAA(address)));
     }
 
     if let Node::NameServer(IpAddr::V4(address)) = node
