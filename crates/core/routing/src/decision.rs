@@ -33,6 +33,8 @@ const FALLBACKS_MAX: usize = 2;
 pub struct CompiledTable {
     /// Version of the table.
     pub version: Revision,
+    /// The first version with these routes; see [`Self::succeed`].
+    pub routes_version: Revision,
     /// The route of each unit from this host, in the order of the routing table.
     pub units: Vec<CompiledUnit>,
     /// The routes and local instances of each application, sorted by id.
@@ -407,6 +409,7 @@ impl CompiledTable {
             .collect();
         Self {
             version: table.version,
+            routes_version: table.version,
             restarting: table.restarting.clone().filter(|other| other == host),
             units,
             applications,
@@ -416,6 +419,15 @@ impl CompiledTable {
             hostnames,
             source: table.clone(),
             host: host.clone(),
+        }
+    }
+
+    /// Records that this table replaces `previous`. If only the version differs, this table is a bookmark, and inherits
+    /// `routes_version`. A replicated control plane sends a bookmark every second.
+    pub fn succeed(&mut self, previous: &Self) {
+        let patch = previous.source.diff(&self.source);
+        if patch.is_some_and(|patch| patch.units.is_empty()) {
+            self.routes_version = previous.routes_version;
         }
     }
 

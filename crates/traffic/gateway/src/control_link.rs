@@ -229,6 +229,9 @@ impl ControlLink {
         }
 
         let mut compiled = CompiledTable::new(table, &self.host);
+        if let Some(previous) = self.table.borrow().as_deref() {
+            compiled.succeed(previous);
+        }
         if let Some(host_gateway) = self.host_gateway {
             for application in &mut compiled.applications {
                 application.fallbacks = vec![host_gateway.mesh];
@@ -263,7 +266,9 @@ impl ControlLink {
             ));
         }
 
-        tracing::info!(version = %table.version, "new routing table");
+        if compiled.routes_version == table.version {
+            tracing::info!(version = %table.version, "new routing table");
+        }
         self.table.send_replace(Some(Arc::new(compiled)));
         self.dns_table.send_if_modified(|dns_table| {
             let changed = dns_table.as_deref() != table.dns.as_ref();

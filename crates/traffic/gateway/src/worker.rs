@@ -307,16 +307,20 @@ impl Worker {
         mixed ^ (mixed >> 31)
     }
 
+    /// Starts to use a newer routing table. If the routes are the same, the view stays, because a new view would refill
+    /// the retry budgets and forget the ejected hosts.
     pub(crate) fn adopt(&self, compiled: Arc<CompiledTable>) {
         let version = compiled.version;
-        let view = Rc::new(self.build_view(compiled));
+        let routes_version = self.view().map(|view| view.compiled.routes_version);
+        if routes_version != Some(compiled.routes_version) {
+            self.view.replace(Some(Rc::new(self.build_view(compiled))));
+            self.changed.notify_waiters();
+        }
 
         // Drop the pools of removed upstreams, unless an in-flight request still uses them.
         let in_use = |target: &Rc<Upstream>| Rc::strong_count(target) > 1;
-        self.view.replace(Some(view));
         self.targets.borrow_mut().retain(|_, target| in_use(target));
         self.counts.adopt(version);
-        self.changed.notify_waiters();
         self.all_counts.report_trigger.send_replace(());
     }
 

@@ -11,6 +11,22 @@ use crate::support::{
     sidecar_table, table, unit, wait_until,
 };
 
+/// A worker's place in the round robin stands for all its state, such as the retry budgets.
+#[tokio::test(flavor = "multi_thread")]
+async fn table_with_the_same_routes_keeps_the_state_of_workers() {
+    let instances = [Instance::ok().await, Instance::ok().await];
+    let addresses = instances.each_ref().map(|instance| instance.address);
+    let fixture = Fixture::start(table(1, &addresses)).await;
+    let mut client = RawClient::connect(fixture.clients()).await;
+    let request = get("/pay", &customer(true));
+
+    client.request(&request).await;
+    fixture.publish(table(2, &addresses)).await;
+    client.request(&request).await;
+
+    assert_eq!(instances.map(|instance| instance.requests().len()), [1, 1]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn adds_unit_and_epoch_headers() {
     let instance = Instance::ok().await;
