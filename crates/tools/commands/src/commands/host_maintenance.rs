@@ -4,6 +4,7 @@
 //! a way to run programs as root on its hosts. The first failure stops the run, and leaves that one host in maintenance.
 //! A second run begins with that host.
 
+use std::cell::Cell;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,9 @@ pub(super) struct Args {
     /// How long to wait for each step, including an approval
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
     timeout: Duration,
+    /// How long a patched host must stay healthy before it returns to service
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
+    min_ready: Duration,
     /// The command that patches and reboots one host. It gets DUJIANG_HOST and DUJIANG_HOST_ADDRESS, and must not return
     /// before the reboot
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -121,8 +125,20 @@ impl Maintenance<'_> {
             let missing = expected.find(|name| !ready.contains(name));
             missing.map(|name| format!("the instance {name} is not ready"))
         };
-        self.wait(|status| obstacle(status, host, true).or_else(|| is_missing(status)))
-            .await?;
+
+        // The first statuses may describe the host before the command, because an agent needs seconds to notice a hung process.
+        let healthy_since = Cell::new(None);
+        self.wait(|status| {
+            let problem = obstacle(status, host, true).or_else(|| is_missing(status));
+            let since = healthy_since.get().unwrap_or_else(Instant::now);
+            healthy_since.set(problem.is_none().then_some(since));
+
+            let is_early = since.elapsed() < self.args.min_ready;
+            problem.or_else(|| {
+                is_early.then(|| format!("{host} has not stayed healthy for long enough"))
+            })
+        })
+        .await?;
         self.check(host).await?;
 
         if is_drained {
