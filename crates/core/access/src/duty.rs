@@ -64,7 +64,7 @@ pub enum TokenConflict {
     SecondDuty(String, Conflict),
     /// A tenant's administrator manages members and reads the tenant's audit log, which the administrator must not do.
     #[error(
-        "the duties are separated, so the tenant's own administrator must create a token with the role tenant-admin"
+        "the duties are separated, so the tenant's own administrator must create a token that administers the tenant"
     )]
     TenantAdministrator,
 }
@@ -78,9 +78,11 @@ pub fn check_token(
     check(&(creator_grants | token_grants))
         .map_err(|conflict| TokenConflict::SecondDuty(creator.to_owned(), conflict))?;
 
-    let is_tenant_admin = |grant: &Grant| grant.role == Role::TenantAdmin;
+    let administers_tenant = |grant: &Grant| {
+        matches!(grant.role, Role::TenantAdmin | Role::Administrator) && !grant.scope.is_platform()
+    };
     if creator_grants.contains(&Role::Administrator.into())
-        && token_grants.iter().any(is_tenant_admin)
+        && token_grants.iter().any(administers_tenant)
     {
         return Err(TokenConflict::TenantAdministrator);
     }
@@ -119,6 +121,8 @@ mod tests {
             ("tenant-admin@emei", "tenant-admin@emei", true),
             ("administrator", "auditor", false),
             ("administrator", "tenant-admin@emei", false),
+            ("administrator", "administrator@emei", false),
+            ("administrator", "administrator", true),
             ("security-administrator", "operator", false),
         ] {
             let checked = check_token("li", &grants(creator), &grants(token));

@@ -7,6 +7,7 @@ mod any_scope;
 mod index;
 mod parser;
 mod schema;
+mod separation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -105,7 +106,7 @@ impl Policies {
         Self::compile(custom, false)
     }
 
-    /// Like [`Self::with_custom`]. If `separates_duties`, also adds the policy for the [separation of duties](crate::duty).
+    /// Like [`Self::with_custom`]. If `separates_duties`, also enforces the [separation of duties](crate::duty).
     pub fn compile(custom: &str, separates_duties: bool) -> Result<Self, PolicyError> {
         with_large_stack(|| {
             let named = |position, id: &str| {
@@ -115,18 +116,14 @@ impl Policies {
                     format!("{position} ({id})")
                 }
             };
-            let custom = parser::parse(custom, named)?;
-            let mut all = BUILT_IN.clone();
-            all.merge(&custom, false)
-                .map_err(|error| PolicyError::without_position(&error))?;
-
+            let mut added = parser::parse(custom, named)?;
             if separates_duties {
-                let separation =
-                    parser::parse(include_str!("separation.cedar"), |_, id| id.to_owned())?;
-                all.merge(&separation, false)
-                    .map_err(|error| PolicyError::without_position(&error))?;
+                added = separation::apply(&added)?;
             }
 
+            let mut all = BUILT_IN.clone();
+            all.merge(&added, false)
+                .map_err(|error| PolicyError::without_position(&error))?;
             Self::new(all)
         })
     }
