@@ -150,12 +150,15 @@ async fn staff_works_only_from_its_networks() {
     assert_eq!(from("10.9.0.5").await, 403, "no proxy is trusted yet");
     assert_eq!(member.get("/v1/status").await, 200);
 
-    // From outside, a right password looks like a wrong one, and guesses do not lock the account.
+    // From outside, an account with its right password looks like an unknown user, and the account does not get locked.
     let mut again = Browser::at(console);
-    let right = problem(again.sign_in("li", PASSWORD).await).await;
-    for name in ["nobody", "li", "li", "li", "li", "li"] {
-        let wrong = problem(again.sign_in(name, "a wrong password").await).await;
-        assert_eq!((&wrong.code, &wrong.detail), (&right.code, &right.detail));
+    for _ in 0..5 {
+        let staff = problem(again.sign_in("li", PASSWORD).await).await;
+        let unknown = problem(again.sign_in("nobody", PASSWORD).await).await;
+        assert_eq!((staff.code, staff.detail), (unknown.code, unknown.detail));
+    }
+    for name in ["li", "nobody"] {
+        assert_eq!(again.sign_in(name, PASSWORD).await.status(), 429, "{name}");
     }
     assert!(server.get("/v1/users/li").await["locked_until"].is_null());
 
@@ -165,6 +168,12 @@ async fn staff_works_only_from_its_networks() {
         .await;
     assert_eq!(from("10.9.0.5").await, 200);
     assert_eq!(from("10.9.0.5, 192.0.2.1").await, 403);
+
+    let inside = "10.9.0.5".parse().unwrap();
+    server
+        .change_settings(|settings| settings.proxies.proxy_protocol = vec![inside])
+        .await;
+    assert_eq!(from("10.9.0.5").await, 403, "a load balancer is no client");
 }
 
 #[tokio::test(flavor = "multi_thread")]

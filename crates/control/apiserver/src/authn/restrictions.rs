@@ -48,15 +48,28 @@ pub(crate) fn check_address(
     grants: &BTreeSet<Grant>,
     from: IpAddr,
 ) -> ApiResult<()> {
-    let cache = cluster.unguarded_snapshot();
     let is_staff = grants.iter().any(|grant| grant.covers(&Scope::PLATFORM));
-    if !is_staff || cache.settings().security.admits_administrator_from(from) {
+    if !is_staff || admits_staff_from(cluster, from) {
         return Ok(());
     }
 
     let detail =
         format!("the platform's staff cannot work from {from}; use the administrators' network");
     Err(ApiError::new(Code::Forbidden, detail))
+}
+
+/// Whether the platform's staff may work from the address `from`. The address of a trusted load balancer never counts as
+/// inside the administrators' networks, because it stands for a client that the load balancer has not named.
+pub(crate) fn admits_staff_from(cluster: &Cluster, from: IpAddr) -> bool {
+    let cache = cluster.unguarded_snapshot();
+    let settings = cache.settings();
+    if settings.security.administrator_networks.is_empty() {
+        return true;
+    }
+
+    let proxies = &settings.proxies;
+    let mut ranges = proxies.proxy_protocol.iter().chain(&proxies.forwarded_for);
+    settings.security.admits_administrator_from(from) && !ranges.any(|range| range.contains(from))
 }
 
 /// Whether the user must choose a password before doing anything else: the password is a one-time password, or the user

@@ -274,19 +274,30 @@ impl Attempt {
     ) -> ApiResult<Stored<User>> {
         let store = app.audit_log.store();
         let is_name = member::check_user_name(&self.name).is_ok();
-        let failures = if is_name {
-            Some(users::failures(store, &self.name, self.known_device).await?)
-        } else {
-            None
-        };
-        self.check_lockout(app, failures.as_ref().map(|failures| failures.value))
-            .await?;
-
         let user = if is_name {
             users::get(store, &self.name).await?
         } else {
             None
         };
+
+        // Staff outside the administrators' networks is refused like an unknown user, whatever the password is. These
+        // failures have their own counter. Nobody can then test passwords or names from there, or lock the staff out.
+        let is_outside = user.as_ref().is_some_and(|user| {
+            restrictions::check_address(app, &user.value.roles, self.from).is_err()
+        });
+        let counter = if is_outside {
+            format!("{}/outside", self.name)
+        } else {
+            self.name.clone()
+        };
+
+        let failures = if is_name {
+            Some(users::failures(store, &counter, self.known_device).await?)
+        } else {
+            None
+        };
+        self.check_lockout(app, failures.as_ref().map(|failures| failures.value))
+            .await?;
 
         // Service accounts and OIDC users may have no password.
         let hash = user
@@ -296,33 +307,23 @@ impl Attempt {
             .cloned();
         let matches = permit.verify(password, hash).await?;
 
-        // Staff outside the administrators' networks is refused like an unknown user, whatever the password is. Nobody can then
-        // test passwords from there, or lock the staff out.
-        if let Some(user) = &user
-            && let Err(error) = self.check_address(app, &user.value).await
-        {
-            return Err(if error.is_transient() {
-                error
-            } else {
-                self.invalid_credentials(app)
-            });
-        }
-
         let has_account = user.is_some();
-        if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
+        if let Some(user) = user.filter(|user| matches && !is_outside && !user.value.disabled) {
             return Ok(user);
         }
 
-        self.fail(app, has_account, Code::InvalidCredentials)
-            .await?;
+        let reason = if is_outside {
+            Code::Forbidden
+        } else {
+            Code::InvalidCredentials
+        };
+        self.fail(app, &counter, has_account, reason).await?;
         Err(self.invalid_credentials(app))
     }
 
     /// The error of a refused password. The error depends only on the client's address, so it reveals nothing about the account.
     fn invalid_credentials(&self, app: &App) -> ApiError {
-        let cache = app.unguarded_snapshot();
-        let security = &cache.settings().security;
-        let detail = if security.admits_administrator_from(self.from) {
+        let detail = if restrictions::admits_staff_from(app, self.from) {
             "check the user name and password"
         } else {
             "check the user name and password; the platform's staff must also use the administrators' network"
@@ -394,7 +395,7 @@ impl Attempt {
                 ))
             }
             CodeCheck::Invalid => {
-                self.fail(app, true, Code::CodeInvalid).await?;
+                self.fail(app, &self.name, true, Code::CodeInvalid).await?;
                 Err(ApiError::new(
                     Code::CodeInvalid,
                     "the code is wrong or already used; wait for the next one",
@@ -403,9 +404,15 @@ impl Attempt {
         }
     }
 
-    /// Counts and audits a wrong password or code. A guess at an existing account always gets an audit entry,
-    /// regardless of the audit quota, because the lockout limits such guesses.
-    async fn fail(&self, app: &App, has_account: bool, reason: Code) -> ApiResult<()> {
+    /// Counts a wrong password or code under the name `counter`, and audits the failure. A guess at an existing account
+    /// always gets an audit entry, regardless of the audit quota, because the lockout limits such guesses.
+    async fn fail(
+        &self,
+        app: &App,
+        counter: &str,
+        has_account: bool,
+        reason: Code,
+    ) -> ApiResult<()> {
         if member::check_user_name(&self.name).is_err() {
             return self.reject(app, reason).await;
         }
@@ -415,13 +422,13 @@ impl Attempt {
         let store = audit_log.store();
         let event = self.audit_event(reason.as_str());
         let gets_entry = has_account || audit_log.record_denial(&event);
-        let key = users::failures_key(&self.name, self.known_device);
+        let key = users::failures_key(counter, self.known_device);
         let lease = store.grant(FAILURE_RETENTION).await?;
 
         // A guess that conflicts with a parallel one has been tested too, and must not go uncounted.
         let mut attempts = 0;
         loop {
-            let failures = users::failures(store, &self.name, self.known_device).await?;
+            let failures = users::failures(store, counter, self.known_device).await?;
             let counted = codec::encode(&failures.value.with_failure(Timestamp::now()))?;
             let txn = Txn::new()
                 .check(&*key, failures.revision)
