@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_api::diagnosis::{HostDiagnosis, Outcome};
+use dujiang_api::health::ReplayMode;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{
     CordonHost, DrainHost, Failback, Operation, OperationSpec, OperationState, Params, UncordonHost,
@@ -26,6 +27,8 @@ use crate::output::{self, Format};
 use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long received WAL may wait on a healthy standby. The value is well below the default of `--min-ready`.
+const REPLAY_LAG_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -333,6 +336,10 @@ fn unit_obstacle(view: &UnitView, host: &HostId, includes_host: bool) -> Option<
     }
 
     for (dc, placement) in &unit.status.placement {
+        if placement.host == *host && !includes_host {
+            continue;
+        }
+
         let replica = view.replicas.get(dc).filter(|replica| replica.reporting);
         let report = replica.and_then(|replica| replica.report.as_ref());
         let is_working = report.is_some_and(|report| {
@@ -346,11 +353,17 @@ fn unit_obstacle(view: &UnitView, host: &HostId, includes_host: bool) -> Option<
             )
         });
 
-        if !is_working && (placement.host != *host || includes_host) {
-            return Some(format!(
-                "the replica of {} in {dc} does not stream",
-                unit.path()
-            ));
+        let replay = report.and_then(|report| report.health.replay);
+        let is_behind = replay.is_some_and(|replay| {
+            replay.mode == ReplayMode::Running && replay.lag_ms > REPLAY_LAG_MS_MAX
+        });
+
+        let path = unit.path();
+        if !is_working {
+            return Some(format!("the replica of {path} in {dc} does not stream"));
+        }
+        if is_behind {
+            return Some(format!("the replica of {path} in {dc} lags in its replay"));
         }
     }
 
