@@ -141,7 +141,15 @@ async fn staff_works_only_from_its_networks() {
     make_cloud(&server).await;
     let li = signed_in(&server, console, "li", &["auditor"]).await;
     let member = signed_in(&server, console, "zhao@emei", &["member@emei"]).await;
+    let limited = json!({"ttl_s": 3600, "roles": ["auditor@emei"]});
+    let request = li.request(Method::POST, "/v1/users/li/tokens");
+    let response = request.json(&limited).send().await.unwrap();
+    let token = response.json::<AccessTokenResponse>().await.unwrap().secret;
+    let use_token = || status_of(li.with_token(&token, Method::GET, "/v1/audit"));
+    assert_eq!(use_token().await, 200);
+
     secure(&server, json!({"administrator_networks": ["10.9.0.0/24"]})).await;
+    assert_eq!(use_token().await, 403, "the token's owner is staff");
 
     let from = |address: &str| {
         let request = li.request(Method::GET, "/v1/status");
@@ -245,8 +253,9 @@ async fn each_administrator_keeps_to_one_duty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_token_gives_nobody_a_second_duty() {
+async fn token_gives_nobody_a_second_duty() {
     let (server, console) = start(TestServer::with_platform().await).await;
+    make_cloud(&server).await;
     let sun = signed_in(&server, console, "sun", &["administrator"]).await;
     for (name, role) in [("collector", "auditor"), ("ci", "operator")] {
         let account = json!({"roles": [role], "service": true});
@@ -262,6 +271,10 @@ async fn service_token_gives_nobody_a_second_duty() {
 
     let request = sun.request(Method::POST, "/v1/users/collector/tokens");
     assert_eq!(status_of(request.json(&json!({"ttl_s": 60}))).await, 403);
+
+    let limited = json!({"ttl_s": 60, "roles": ["administrator@emei"]});
+    let request = sun.request(Method::POST, "/v1/users/sun/tokens");
+    assert_eq!(status_of(request.json(&limited)).await, 403);
 
     create_token(&sun, "ci").await;
     let request = server.request(Method::POST, "/v1/users/collector/tokens");

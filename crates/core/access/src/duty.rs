@@ -33,6 +33,15 @@ impl Duty {
             Role::Approver => None,
         }
     }
+
+    /// The duty's name in Cedar policies.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::System => "system",
+            Self::Security => "security",
+            Self::Audit => "audit",
+        }
+    }
 }
 
 /// Two roles of one account that belong to different duties.
@@ -54,7 +63,7 @@ pub fn check(grants: &BTreeSet<Grant>) -> Result<(), Conflict> {
     }
 }
 
-/// The reason why a person must not hold a service account's token while the duties are separated.
+/// The reason why a person must not hold a token while the duties are separated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenConflict {
     /// The roles of the token and of its creator belong to different duties.
@@ -62,28 +71,41 @@ pub enum TokenConflict {
         "the token would give {0} a second duty: {1}; a person with the token's duty must create the token"
     )]
     SecondDuty(String, Conflict),
-    /// A tenant's administrator manages members and reads the tenant's audit log, which the administrator must not do.
+    /// Only one of the token and its creator has a duty. A custom policy could then give the other one a second duty.
+    #[error("the duties are separated, so a token must have the duty of its creator {0}")]
+    OtherDuty(String),
+    /// A tenant's administrator manages members and reads the tenant's audit log, which the platform's staff must not do.
     #[error(
         "the duties are separated, so the tenant's own administrator must create a token that administers the tenant"
     )]
     TenantAdministrator,
 }
 
-/// Checks that a service account's token gives the person who has created the token no power of another duty.
+/// Checks that a token gives its creator no power of another duty. The token may belong to a service account, or it may be
+/// the creator's own token with fewer roles.
 pub fn check_token(
     creator: &str,
     creator_grants: &BTreeSet<Grant>,
     token_grants: &BTreeSet<Grant>,
 ) -> Result<(), TokenConflict> {
+    if token_grants == creator_grants {
+        return Ok(());
+    }
+
     check(&(creator_grants | token_grants))
         .map_err(|conflict| TokenConflict::SecondDuty(creator.to_owned(), conflict))?;
 
+    let duty_of = |grants: &BTreeSet<Grant>| grants.iter().find_map(|grant| Duty::of(grant.role));
+    if duty_of(creator_grants) != duty_of(token_grants) {
+        return Err(TokenConflict::OtherDuty(creator.to_owned()));
+    }
+
+    let runs_platform =
+        |grant: &Grant| grant.scope.is_platform() && Duty::of(grant.role) == Some(Duty::System);
     let administers_tenant = |grant: &Grant| {
         matches!(grant.role, Role::TenantAdmin | Role::Administrator) && !grant.scope.is_platform()
     };
-    if creator_grants.contains(&Role::Administrator.into())
-        && token_grants.iter().any(administers_tenant)
-    {
+    if creator_grants.iter().any(runs_platform) && token_grants.iter().any(administers_tenant) {
         return Err(TokenConflict::TenantAdministrator);
     }
 
@@ -124,6 +146,9 @@ mod tests {
             ("administrator", "administrator@emei", false),
             ("administrator", "administrator", true),
             ("security-administrator", "operator", false),
+            ("security-administrator approver", "approver", false),
+            ("approver", "auditor", false),
+            ("operator", "tenant-admin@emei", false),
         ] {
             let checked = check_token("li", &grants(creator), &grants(token));
             assert_eq!(checked.is_ok(), is_allowed, "{creator} creates {token}");

@@ -71,7 +71,7 @@ impl Credential for Presented {
     }
 
     async fn has_ended(&self, cluster: &Cluster, caller: &Caller) -> ApiResult<bool> {
-        if restrictions::check_person(cluster, caller).is_err() {
+        if restrictions::check_person(cluster, caller, active_session(caller)).is_err() {
             return Ok(true);
         }
 
@@ -205,7 +205,7 @@ pub(crate) fn check_credentials(
     }
 
     if caller.machine.is_none() {
-        restrictions::check_person(cluster, caller)?;
+        restrictions::check_person(cluster, caller, active_session(caller))?;
     }
 
     let Some(active) = active_session(caller) else {

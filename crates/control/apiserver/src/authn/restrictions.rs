@@ -15,10 +15,14 @@ use dujiang_types::{Code, Scope};
 use super::sessions::ActiveSession;
 
 /// Refuses a user who has a role for the whole platform and is outside the administrators' networks, and an account that
-/// has roles of two duties.
+/// has roles of two duties. `session` is `None` for a certificate.
 ///
 /// An operator certificate always works on a control host, so that a wrong list of networks can be corrected.
-pub(super) fn check_person(cluster: &Cluster, caller: &Caller) -> ApiResult<()> {
+pub(super) fn check_person(
+    cluster: &Cluster,
+    caller: &Caller,
+    session: Option<&ActiveSession>,
+) -> ApiResult<()> {
     let cache = cluster.unguarded_snapshot();
     let security = &cache.settings().security;
 
@@ -27,7 +31,9 @@ pub(super) fn check_person(cluster: &Cluster, caller: &Caller) -> ApiResult<()> 
         caller.from.is_loopback() || hosts.any(|host| host.address == caller.from)
     };
     if !(caller.has_certificate() && is_on_control_host()) {
-        check_address(cluster, &caller.grants, caller.from)?;
+        // The account's roles count, because staff can limit a token to one tenant.
+        let grants = session.map_or(&caller.grants, |active| &active.user.value.roles);
+        check_address(cluster, grants, caller.from)?;
     }
 
     // Admission prevents such an account, but a restore or a concurrent change can still produce one.

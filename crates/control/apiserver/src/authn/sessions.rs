@@ -99,16 +99,25 @@ pub(crate) enum Creator {
 
 impl Scope {
     /// Returns the reason why this token of `user` no longer works, with the remedy, or `None` if the token is usable.
-    /// A service account's token stops working when its creator's access ends, or if the token would give its creator a
-    /// second duty while the duties are separated. Other tokens do not depend on their creator.
+    /// Any token stops working if it would give its creator a second duty while the duties are separated. A service
+    /// account's token also stops working when its creator's access ends.
     pub(crate) async fn refusal(
         &self,
         store: &dyn Store,
         user: &User,
         security: &SecuritySettings,
     ) -> Result<Option<String>> {
+        let duty_conflict = |creator_roles: &BTreeSet<Grant>| {
+            let checked = duty::check_token(&self.created_by, creator_roles, &self.roles);
+            let conflict = checked.err().map(|conflict| conflict.to_string());
+            if security.separates_duties() {
+                conflict
+            } else {
+                None
+            }
+        };
         if !user.service {
-            return Ok(None);
+            return Ok(duty_conflict(&user.roles));
         }
 
         let person = persons::read(store, &self.created_by).await?;
@@ -123,11 +132,10 @@ impl Scope {
             )));
         }
 
-        if security.separates_duties()
-            && let Ok(account) = &account
-            && let Err(conflict) = duty::check_token(&self.created_by, &account.roles, &self.roles)
+        if let Ok(account) = &account
+            && let Some(conflict) = duty_conflict(&account.roles)
         {
-            return Ok(Some(conflict.to_string()));
+            return Ok(Some(conflict));
         }
 
         let has_roles = account.is_ok_and(|account| {

@@ -5,12 +5,13 @@ use cedar_policy::{Effect, Policy, PolicySet};
 use super::parser::{self, PolicyError};
 
 /// The condition that is added to every custom `permit`. Only the built-in policies then decide what the security
-/// administrator and the auditor may do, and who may do their work.
+/// administrator and the auditor may do, and who may do their work. The group of a duty contains the holders of its roles in
+/// any scope, because a user can limit a token to one tenant.
 const LIMIT: &str = r#"
 permit (principal, action, resource)
 unless
 {
-    principal in [Staff::"security-administrator", Staff::"auditor"] ||
+    principal in [Duty::"security", Duty::"audit"] ||
     action in [Action::"users.write", Action::"members.write", Action::"keys.rotate", Action::"audit.read"]
 };"#;
 

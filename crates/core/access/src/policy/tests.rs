@@ -796,6 +796,7 @@ fn custom_permit_does_not_cross_separated_duties() {
         ("security-administrator", Action::OperationsCreate, false),
         ("security-administrator", Action::UsersWrite, true),
         ("auditor", Action::ResourcesWrite, false),
+        ("auditor@emei", Action::ResourcesWrite, false),
         ("auditor", Action::AuditRead, true),
         ("operator", Action::AuditRead, false),
         ("operator", Action::KeysRotate, false),
