@@ -5,6 +5,7 @@
 //! A second run begins with that host.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -122,17 +123,19 @@ impl Maintenance<'_> {
             .await?;
         self.run_command(host).await?;
 
-        let is_missing = |status: &Status| {
-            let ready = ready_instances(status, host);
-            let mut expected = ready_instances(&drained, host).into_iter();
-            let missing = expected.find(|name| !ready.contains(name));
-            missing.map(|name| format!("the instance {name} is not ready"))
+        // An instance that the host no longer has does not count, because the drain moves instances to other hosts.
+        let earlier = readiness(&drained, host);
+        let broken_instance = |status: &Status| {
+            let mut instances = readiness(status, host).into_iter();
+            let broken =
+                instances.find(|(name, is_ready)| !is_ready && earlier.get(name) == Some(&true));
+            broken.map(|(name, _)| format!("the instance {name} is not ready"))
         };
 
         // The first statuses may describe the host before the command, because an agent needs seconds to notice a hung process.
         let healthy_since = Cell::new(None);
         self.wait(|status| {
-            let problem = obstacle(status, host, true).or_else(|| is_missing(status));
+            let problem = obstacle(status, host, true).or_else(|| broken_instance(status));
             let since = healthy_since.get().unwrap_or_else(Instant::now);
             healthy_since.set(problem.is_none().then_some(since));
 
@@ -268,8 +271,8 @@ impl Maintenance<'_> {
     }
 }
 
-/// The names of the host's application instances and gateways that are ready.
-fn ready_instances<'s>(status: &'s Status, host: &HostId) -> Vec<&'s String> {
+/// Whether each of the host's application instances and gateways is ready, by name.
+fn readiness(status: &Status, host: &HostId) -> BTreeMap<String, bool> {
     let view = status.hosts.get(host);
     let agent = view.and_then(|view| status.agents.get(&view.dc));
     // In a data center with several hosts, each name ends with its host.
@@ -279,8 +282,10 @@ fn ready_instances<'s>(status: &'s Status, host: &HostId) -> Vec<&'s String> {
     };
 
     let instances = agent.into_iter().flat_map(|agent| &agent.instances);
-    let ready = instances.filter(|(name, report)| report.ready && is_local(name));
-    ready.map(|(name, _)| name).collect()
+    let local = instances.filter(|(name, _)| is_local(name));
+    local
+        .map(|(name, report)| (name.clone(), report.ready))
+        .collect()
 }
 
 /// Says what a reboot of `host` would interrupt, although the host has been drained; `None` if nothing.
