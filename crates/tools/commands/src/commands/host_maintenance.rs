@@ -4,7 +4,6 @@
 //! a way to run programs as root on its hosts. The first failure stops the run, and leaves that one host in maintenance.
 //! A second run begins with that host.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{
     CordonHost, DrainHost, Failback, Operation, OperationSpec, OperationState, Params, UncordonHost,
 };
-use dujiang_api::report::ReplicaState;
+use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_client::Client;
@@ -123,26 +122,9 @@ impl Maintenance<'_> {
             .await?;
         self.run_command(host).await?;
 
-        // An instance that the host no longer has does not count, because the drain moves instances to other hosts.
-        let earlier = readiness(&drained, host);
-        let broken_instance = |status: &Status| {
-            let mut instances = readiness(status, host).into_iter();
-            let broken =
-                instances.find(|(name, is_ready)| !is_ready && earlier.get(name) == Some(&true));
-            broken.map(|(name, _)| format!("the instance {name} is not ready"))
-        };
-
         // The first statuses may describe the host before the command, because an agent needs seconds to notice a hung process.
-        let healthy_since = Cell::new(None);
-        self.wait(|status| {
-            let problem = obstacle(status, host, true).or_else(|| broken_instance(status));
-            let since = healthy_since.get().unwrap_or_else(Instant::now);
-            healthy_since.set(problem.is_none().then_some(since));
-
-            let is_early = since.elapsed() < self.args.min_ready;
-            problem.or_else(|| {
-                is_early.then(|| format!("{host} has not stayed healthy for long enough"))
-            })
+        self.wait_until_stable(self.args.min_ready, |status| {
+            obstacle(status, host, true).or_else(|| broken_instance(&drained, status, host))
         })
         .await?;
         self.check(host).await?;
@@ -196,23 +178,41 @@ impl Maintenance<'_> {
         operations::follow(&self.client, operation, &options).await
     }
 
-    /// Polls the platform's status until `obstacle` finds none, and returns that status. The control plane may be electing
-    /// a leader meanwhile.
+    /// Polls the platform's status until `obstacle` finds none, and returns that status.
     async fn wait(&self, obstacle: impl Fn(&Status) -> Option<String>) -> Result<Status, Failure> {
+        self.wait_until_stable(Duration::ZERO, obstacle).await
+    }
+
+    /// Polls the platform's status until `obstacle` has found none for a whole `period`, and returns the last status. The
+    /// control plane may be electing a leader meanwhile. The period then starts again, because nobody has watched the hosts.
+    async fn wait_until_stable(
+        &self,
+        period: Duration,
+        obstacle: impl Fn(&Status) -> Option<String>,
+    ) -> Result<Status, Failure> {
         let progress = Progress::new();
         let started = Instant::now();
+        let mut healthy_since = None;
 
         loop {
-            let reason = match self.client.get::<Status>("/v1/status").await {
+            let observed = match self.client.get::<Status>("/v1/status").await {
+                Ok(status) => obstacle(&status).map_or(Ok(status), Err),
+                Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error.into()),
+                Err(_) => Err("the control plane does not answer".to_owned()),
+            };
+
+            let reason = match observed {
                 Ok(status) => {
-                    let Some(reason) = obstacle(&status) else {
+                    if healthy_since.get_or_insert_with(Instant::now).elapsed() >= period {
                         progress.clear();
                         return Ok(status);
-                    };
+                    }
+                    "the host has not stayed healthy for long enough".to_owned()
+                }
+                Err(reason) => {
+                    healthy_since = None;
                     reason
                 }
-                Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error.into()),
-                Err(_) => "the control plane does not answer".to_owned(),
             };
 
             if started.elapsed() > self.args.timeout {
@@ -269,6 +269,16 @@ impl Maintenance<'_> {
             "{host} fails its checks, and stays out of service: {problem}"
         )))
     }
+}
+
+/// Names an instance of `host` that was ready `before` and is not ready `now`. An instance that the host no longer has does
+/// not count, because the drain moves instances to other hosts.
+fn broken_instance(before: &Status, now: &Status, host: &HostId) -> Option<String> {
+    let earlier = readiness(before, host);
+    let mut instances = readiness(now, host).into_iter();
+
+    let broken = instances.find(|(name, is_ready)| !is_ready && earlier.get(name) == Some(&true));
+    broken.map(|(name, _)| format!("the instance {name} is not ready"))
 }
 
 /// Whether each of the host's application instances and gateways is ready, by name.
@@ -340,37 +350,37 @@ fn unit_obstacle(view: &UnitView, host: &HostId, includes_host: bool) -> Option<
         return Some(format!("{} is not serving", unit.path()));
     }
 
-    for (dc, placement) in &unit.status.placement {
-        if placement.host == *host && !includes_host {
-            continue;
-        }
-
+    let placements = unit.status.placement.iter();
+    let mut needed = placements.filter(|(_, placement)| includes_host || placement.host != *host);
+    needed.find_map(|(dc, _)| {
         let replica = view.replicas.get(dc).filter(|replica| replica.reporting);
-        let report = replica.and_then(|replica| replica.report.as_ref());
-        let is_working = report.is_some_and(|report| {
-            matches!(
-                report.state,
-                ReplicaState::Primary { .. }
-                    | ReplicaState::Following {
-                        streaming: true,
-                        ..
-                    }
-            )
-        });
+        let problem = replica_problem(replica.and_then(|replica| replica.report.as_ref()))?;
+        Some(format!("the replica of {} in {dc} {problem}", unit.path()))
+    })
+}
 
-        let replay = report.and_then(|report| report.health.replay);
-        let is_behind = replay.is_some_and(|replay| {
-            replay.mode == ReplayMode::Running && replay.lag_ms > REPLAY_LAG_MS_MAX
-        });
+/// Says why a replica with this `report` could not take over promptly; `None` if it could.
+fn replica_problem(report: Option<&ReplicaReport>) -> Option<&'static str> {
+    let Some(report) = report else {
+        return Some("does not report");
+    };
 
-        let path = unit.path();
-        if !is_working {
-            return Some(format!("the replica of {path} in {dc} does not stream"));
-        }
-        if is_behind {
-            return Some(format!("the replica of {path} in {dc} lags in its replay"));
-        }
+    let is_working = matches!(
+        report.state,
+        ReplicaState::Primary { .. }
+            | ReplicaState::Following {
+                streaming: true,
+                ..
+            }
+    );
+    if !is_working {
+        return Some("does not stream");
     }
 
-    None
+    let replay = report.health.replay?;
+    let is_behind = replay.mode == ReplayMode::Running && replay.lag_ms > REPLAY_LAG_MS_MAX;
+    is_behind.then_some("lags in its replay")
 }
+
+#[cfg(test)]
+mod tests;
