@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
+use super::deletion::{WEB, web};
 use crate::archive::{download_backup, restore_from};
 use crate::workflows::faults::{Case, cases};
 
@@ -290,6 +291,51 @@ async fn token_gives_nobody_a_second_duty() {
         let request = sun.request(Method::DELETE, &format!("{path}/{id}"));
         assert_eq!(status_of(request).await, expected, "{account}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separate_duties_exclude_custom_permits() {
+    let server = TestServer::with_platform().await;
+    let permit = "permit (principal, action, resource);";
+    server
+        .put(SETTINGS, &json!({"spec": {"policies": permit}}))
+        .await;
+
+    let both = json!({"spec": {"policies": permit, "security": {"separate_duties": true}}});
+    let refusal = problem(server.try_put(SETTINGS, &both).await).await;
+    assert!(
+        format!("{refusal:?}").contains("is a `permit`"),
+        "{refusal:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificate_needs_an_approver_while_duties_are_separated() {
+    let (server, console) = start(TestServer::with_platform().await).await;
+    make_cloud(&server).await;
+    let sun = signed_in(&server, console, "sun", &["administrator"]).await;
+    signed_in(&server, console, "wang", &["approver"]).await;
+
+    let with_hook = |program: &str| {
+        let mut application = web("web.localhost");
+        application["spec"]["hooks"] = json!({"checker": [program]});
+        application
+    };
+    let declare_hook = |program: &str| {
+        let request = server.request_as("operator/sun", Method::PUT, WEB);
+        status_of(request.json(&with_hook(program)))
+    };
+    assert_eq!(declare_hook("/bin/true").await, 201);
+
+    secure(&server, json!({"separate_duties": true})).await;
+
+    // A session cannot declare a hook, and needs no approver in a test environment.
+    let mut scaled = with_hook("/bin/true");
+    scaled["spec"]["instances"] = json!(2);
+    let request = sun.request(Method::PUT, WEB);
+    assert_eq!(status_of(request.json(&scaled)).await, 200);
+
+    assert_eq!(declare_hook("/bin/sh").await, 202);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,8 @@ const DEFAULT_ZONE: &str = "internal";
 pub enum Requirement {
     /// The request never needs approval, because it is harmless.
     Never,
-    /// The request needs approval if its resource is protected, unless the caller [works alone](works_alone).
+    /// The request needs approval if its resource is protected or its caller is [supervised](is_supervised), unless the
+    /// caller [works alone](works_alone).
     #[default]
     IfProtected,
     /// The request needs approval on any resource, unless the caller [works alone](works_alone).
@@ -51,11 +52,23 @@ impl Requirement {
     ) -> ApiResult<bool> {
         Ok(match self {
             Self::Never => false,
-            Self::IfProtected if !is_protected => false,
+            Self::IfProtected if !is_protected && !is_supervised(cluster, caller) => false,
             Self::IfProtected | Self::UnlessAlone => !works_alone(cluster, caller).await?,
             Self::Always => true,
         })
     }
+}
+
+/// Whether the caller needs approval even for a resource that is not protected: the duties are separated, and the caller
+/// is a person with an operator certificate.
+///
+/// Such a certificate can declare a program that runs as the platform's user, or a hook that runs as the auditor. Even in
+/// a test environment, that program would give one person the power of every duty.
+pub fn is_supervised(cluster: &Cluster, caller: &Caller) -> bool {
+    let cache = cluster.unguarded_snapshot();
+    let is_operator = caller.has_certificate() && caller.machine.is_none();
+
+    is_operator && cache.settings().security.separates_duties()
 }
 
 /// Whether changes of the stored resource `plural/id` need approval. A target that is not a stored resource counts as a

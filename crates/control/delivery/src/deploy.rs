@@ -15,7 +15,7 @@ use dujiang_store::Txn;
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Code, Scope, ScopeLevel};
 
-use crate::support::has_isolation;
+use crate::support::{has_isolation, is_trusted_uploader};
 use crate::{artifacts, source};
 
 /// Handles the upload of `dujiang app deploy`: stores the source archive in `body` on this server, and starts the
@@ -38,7 +38,7 @@ pub(crate) async fn start(
     let params = RunPipeline {
         pipeline: pipeline.clone(),
         commit: Some(artifacts::digest(&staging).await?),
-        trusted_upload: caller.has_certificate(),
+        trusted_upload: is_trusted_uploader(cluster, caller),
         // The previous version of Dujiang refuses this parameter.
         shares_workspace: !cluster.is_platform_upgrading()
             && artifacts::is_maven_project(&staging).await?,

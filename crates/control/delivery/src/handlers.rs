@@ -31,7 +31,7 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::support::{LayerQuery, send_layer};
+use crate::support::{LayerQuery, is_trusted_uploader, send_layer};
 use crate::{artifacts, copies, deploy, source};
 
 /// The HTTP header in which Gitea and GitHub sign a webhook request. Its value is `sha256=` followed by the HMAC of the
@@ -122,7 +122,7 @@ async fn upload_release(
         staging,
         ReleaseOrigin::UnverifiedUpload,
         caller.person(),
-        caller.has_certificate(),
+        is_trusted_uploader(&cluster, &caller),
     )
     .await?;
     copies::replicate(&cluster, &release).await?;

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use dujiang_api::platform::DEV_TEST;
 use dujiang_artifact::read_metadata;
 use dujiang_control_core::cache::Reader;
+use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, approval};
 use dujiang_pki::ApplicationKeys;
@@ -23,6 +24,12 @@ use crate::keys::DeliveryKeys;
 /// user, because all agents of an installation run as root, or none does.
 pub(crate) fn has_isolation() -> bool {
     nix::unistd::geteuid().is_root()
+}
+
+/// Whether a release that the caller uploads may have privileges, such as hooks. That needs an operator certificate. Nobody
+/// approves an upload, so a [supervised](approval::is_supervised) caller needs a pipeline instead.
+pub(crate) fn is_trusted_uploader(cluster: &Cluster, caller: &Caller) -> bool {
+    caller.has_certificate() && !approval::is_supervised(cluster, caller)
 }
 
 /// Whether an environment counts as production for delivery: its zone is not dev/test, or its zone requires approval.

@@ -33,15 +33,6 @@ impl Duty {
             Role::Approver => None,
         }
     }
-
-    /// The duty's name in Cedar policies.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::System => "system",
-            Self::Security => "security",
-            Self::Audit => "audit",
-        }
-    }
 }
 
 /// Two roles of one account that belong to different duties.
@@ -71,7 +62,7 @@ pub enum TokenConflict {
         "the token would give {0} a second duty: {1}; a person with the token's duty must create the token"
     )]
     SecondDuty(String, Conflict),
-    /// Only one of the token and its creator has a duty. A custom policy could then give the other one a second duty.
+    /// Only one of the token and its creator has a duty. For example, an approver must not hold an auditor's token.
     #[error("the duties are separated, so a token must have the duty of its creator {0}")]
     OtherDuty(String),
     /// A tenant's administrator manages members and reads the tenant's audit log, which the platform's staff must not do.

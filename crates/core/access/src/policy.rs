@@ -106,7 +106,8 @@ impl Policies {
         Self::compile(custom, false)
     }
 
-    /// Like [`Self::with_custom`]. If `separates_duties`, also enforces the [separation of duties](crate::duty).
+    /// Like [`Self::with_custom`]. If `separates_duties`, also enforces the [separation of duties](crate::duty), and
+    /// fails if `custom` contains a `permit`.
     pub fn compile(custom: &str, separates_duties: bool) -> Result<Self, PolicyError> {
         with_large_stack(|| {
             let named = |position, id: &str| {

@@ -108,13 +108,12 @@ impl Scope {
         security: &SecuritySettings,
     ) -> Result<Option<String>> {
         let duty_conflict = |creator_roles: &BTreeSet<Grant>| {
-            let checked = duty::check_token(&self.created_by, creator_roles, &self.roles);
-            let conflict = checked.err().map(|conflict| conflict.to_string());
-            if security.separates_duties() {
-                conflict
-            } else {
-                None
+            if !security.separates_duties() {
+                return None;
             }
+
+            let checked = duty::check_token(&self.created_by, creator_roles, &self.roles);
+            checked.err().map(|conflict| conflict.to_string())
         };
         if !user.service {
             return Ok(duty_conflict(&user.roles));

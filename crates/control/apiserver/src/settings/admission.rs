@@ -103,8 +103,8 @@ fn check_policies(
     let Some(text) = &settings.spec.policies else {
         return Ok(());
     };
-    let policies =
-        Policies::with_custom(text).map_err(|error| FieldError::new(FIELD, error.to_string()))?;
+    let policies = Policies::compile(text, settings.spec.security.separates_duties())
+        .map_err(|error| FieldError::new(FIELD, error.to_string()))?;
 
     // Break-glass certificates have the same roles, so only the operators whom the text names can differ from them.
     let cache = cluster.unguarded_snapshot();

@@ -11,7 +11,6 @@ use cedar_policy::{
 use dujiang_api::AccessClass;
 use dujiang_types::{DcId, Scope};
 
-use crate::duty::Duty;
 use crate::{Action, Grant, Role};
 
 /// Why Cedar cannot represent a request, which is then denied.
@@ -54,14 +53,12 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 
 fn text() -> String {
     let roles = quoted(Role::ALL.map(Role::as_str));
-    let duties = quoted([Duty::System, Duty::Security, Duty::Audit].map(Duty::as_str));
     let actions = quoted(Action::ALL.iter().map(|action| action.as_str()));
     format!(
         "entity Role enum [{roles}];
         entity AnyScope enum [{roles}];
         entity Staff enum [{roles}];
-        entity Duty enum [{duties}];
-        entity User in [Role, AnyScope, Staff, Duty];
+        entity User in [Role, AnyScope, Staff];
         entity Object {{
             kind: String,
             class: String,
@@ -86,7 +83,6 @@ static OBJECT: Type = Type(LazyLock::new(|| named("Object")));
 static ROLE: Type = Type(LazyLock::new(|| named("Role")));
 static ANY_SCOPE: Type = Type(LazyLock::new(|| named("AnyScope")));
 static STAFF: Type = Type(LazyLock::new(|| named("Staff")));
-static DUTY: Type = Type(LazyLock::new(|| named("Duty")));
 static USER: Type = Type(LazyLock::new(|| named("User")));
 
 fn named(name: &str) -> EntityTypeName {
@@ -109,8 +105,6 @@ pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, grants: &BTreeSet<Gr
     }
 
     for Grant { role, scope, .. } in grants {
-        groups.extend(Duty::of(*role).map(|duty| DUTY.uid(duty.as_str())));
-
         if role.is_tenant_role() {
             groups.insert(ANY_SCOPE.uid(role.as_str()));
         } else if scope.is_platform() {

@@ -122,11 +122,9 @@ impl Checker {
     }
 
     fn check_access(&mut self, manifest: &Manifest) {
-        if let Some(Err(error)) = manifest
-            .settings
-            .policies
-            .as_deref()
-            .map(Policies::with_custom)
+        let settings = &manifest.settings;
+        if let Some(custom) = &settings.policies
+            && let Err(error) = Policies::compile(custom, settings.security.separates_duties())
         {
             self.add(SETTINGS, "spec.policies", error.to_string());
         }
