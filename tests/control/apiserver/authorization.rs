@@ -10,6 +10,7 @@ use dujiang_harness::fleet::drain_of;
 use dujiang_harness::server::{DEADLINE, TestServer, application, data_center, problem, unit};
 use dujiang_harness::tenants::make_cloud;
 use dujiang_types::{Code, Problem};
+use nix::unistd::geteuid;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -67,7 +68,8 @@ async fn is_allowed(browser: &Browser, method: &str, path: &str) -> bool {
     let problem: Problem = response.json().await.unwrap();
     assert_eq!(problem.code, Code::Forbidden, "{method} {path}");
 
-    false
+    // Without root, a build is not isolated. The upload of a source then passes authorization, and its handler refuses it.
+    !geteuid().is_root() && problem.detail.starts_with("the agents are not root")
 }
 
 #[tokio::test(flavor = "multi_thread")]
