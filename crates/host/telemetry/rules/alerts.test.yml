@@ -328,8 +328,8 @@ tests:
     input_series:
       - { series: 'dujiang_app_records_set_aside{unit="u",dc="a"}', values: "0 1x20" }
       - { series: 'dujiang_app_records_set_aside{unit="v",dc="a"}', values: "0x21" }
-      - { series: 'dujiang_app_job_failing{unit="u",dc="a"}', values: "1x5 0x15" }
-      - { series: 'dujiang_app_job_failing{unit="v",dc="a"}', values: "1x21" }
+      - { series: 'dujiang_app_job_failing{unit="u",dc="a",task="end-of-day"}', values: "1x5 0x15" }
+      - { series: 'dujiang_app_job_failing{unit="v",dc="a",task="end-of-day"}', values: "1x21" }
       - { series: 'dujiang_control_unit_serving{unit="u",dc="a"}', values: "1x21" }
       - { series: 'dujiang_control_unit_serving{unit="v",dc="a"}', values: "1x21" }
       - { series: 'dujiang_app_records_set_aside{unit="invented",dc="a"}', values: "1x21" }
