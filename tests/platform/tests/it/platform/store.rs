@@ -229,6 +229,21 @@ async fn control_plane() -> Cluster {
     cluster.up_ha().await.unwrap()
 }
 
+/// Waits until the database file of an etcd member contains `text`. The member then keeps the text after a loss of power.
+async fn until_on_disk(member: &MemberDir, text: &str) {
+    let file = member.etcd().join("member/snap/db");
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let mut polls = tokio::time::interval(Duration::from_millis(50));
+
+    while !String::from_utf8_lossy(&std::fs::read(&file).unwrap()).contains(text) {
+        assert!(
+            polls.tick().await < deadline,
+            "{} never contained {text}",
+            file.display()
+        );
+    }
+}
+
 async fn power_all_off(operators: &Operators<'_>) {
     for number in 0..DATA_CENTERS.len() {
         operators.set_power(&dc(number), false).await;
@@ -293,6 +308,10 @@ async fn restore_takes_effect_on_every_member() {
         .await
         .unwrap();
     operators.run(&add_host).await.unwrap();
+
+    // A restore keeps the audit log of the member on which it runs. Two members acknowledge a change, so the third member
+    // may not have the change yet.
+    until_on_disk(&member(&cluster, 2), "hosts/later").await;
 
     // The other two members still have a quorum.
     operators.set_power(&dc(2), false).await;
