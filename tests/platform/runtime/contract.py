@@ -287,27 +287,6 @@ class Contract(RuntimeTestCase):
 
     # Services, settings, outbox and jobs
 
-    @unittest.skipIf(IMAGE, "the kubelet writes the files of a Pod")
-    def test_settings_that_a_host_cannot_write_are_reported(self):
-        file = next(DATA.glob(f"dc/*/apps/{stock().id}/config.json"))
-
-        def block_file():
-            file.unlink()
-            file.mkdir()
-            return True
-
-        def condition():
-            return cluster.get("application", "stock")["status"]["conditions"][0]
-
-        wait_for("a directory in place of the file", block_file)
-        try:
-            dujiang("config", "set", "stock", f"greeting={unique('hello')}")
-            failed = wait_for("the failure", condition, lambda seen: seen["status"] == "False")
-            self.assertIn("outdated settings", failed["reason"])
-        finally:
-            file.rmdir()
-        wait_for("the recovery", condition, lambda seen: seen["status"] == "True")
-
     def test_service_call_carries_caller_and_trace(self):
         caller, callee, trace = shop(), stock(), os.urandom(16).hex()
         headers = {"traceparent": f"00-{trace}-{os.urandom(8).hex()}-01"}
@@ -538,3 +517,27 @@ class Contract(RuntimeTestCase):
         with self.subTest("a session with a temporary table gets a retryable error"):
             result = application.invoke("sqlstate", query="SELECT * FROM scratch", session=temporary)
             self.assertEqual(result["sqlstate"], "57P01", result)
+
+
+class ProcessContract(Contract):
+    """The contract, and the tests that apply only to the process runtime. In a Pod, the kubelet writes the files of the settings."""
+
+    def test_settings_that_a_host_cannot_write_are_reported(self):
+        file = next(DATA.glob(f"dc/*/apps/{stock().id}/config.json"))
+
+        def block_file():
+            file.unlink()
+            file.mkdir()
+            return True
+
+        def condition():
+            return cluster.get("application", "stock")["status"]["conditions"][0]
+
+        wait_for("a directory in place of the file", block_file)
+        try:
+            dujiang("config", "set", "stock", f"greeting={unique('hello')}")
+            failed = wait_for("the failure", condition, lambda seen: seen["status"] == "False")
+            self.assertIn("outdated settings", failed["reason"])
+        finally:
+            file.rmdir()
+        wait_for("the recovery", condition, lambda seen: seen["status"] == "True")
