@@ -80,7 +80,7 @@ class Catalog:
         self.inside_build = document.get("inside_build", [])
         self.print_build_commands = document.get("print_build_commands", ["true"])
         self.build_command_files = document.get("build_command_files", [])
-        self.scenario_directories = document.get("scenario_directories", [])
+        self.scenario_directories = document.get("scenario_directories", {})
         self.outside_packages = document.get("outside_packages", [])
         self.inputs_by_kind = document.get("inputs", {})
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}

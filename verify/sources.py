@@ -88,7 +88,7 @@ class Snapshot:
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
         self._files = {name: read_file(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
         self._packages = self._read_packages(root)
-        self._scenarios = [Scenarios(root, directory) for directory in catalog.scenario_directories]
+        self._scenarios = [Scenarios(root, directory, scripts) for directory, scripts in catalog.scenario_directories.items()]
 
         self._build_inputs = {name: self._files[name].digest for name in self._in_build(self._files)}
         self._build_inputs[BUILD_COMMANDS] = digest(build_commands(root, catalog))

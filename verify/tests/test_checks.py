@@ -89,7 +89,7 @@ class Checks(RepositoryTest):
         self.write("it/all/backups.rs", "fn start() {\n    crate::all::support::start();\n}\n")
         self.write("it/all/moves.rs", "// Unlike backups, a move copies nothing.\n")
         self.write("it/all/support.rs", "")
-        scenarios = Scenarios(self.root, "it/all")
+        scenarios = Scenarios(self.root, "it/all", "it/scripts")
 
         for selectors, unused in [
             (["it all::archive::*"], ["moves"]),
@@ -100,6 +100,42 @@ class Checks(RepositoryTest):
             (["it"], []),
         ]:
             self.assertEqual(scenarios.unused_files(selectors), {f"it/all/{module}.rs" for module in unused}, selectors)
+
+    def test_scenarios_depend_only_on_the_scripts_that_they_run(self):
+        def test(name, statement):
+            return f"#[tokio::test]\n#[ignore]\nasync fn {name}() {{\n    if true {{\n    }}\n    {statement};\n}}\n"
+
+        functions = [
+            test("kafka", 'python("kafka.py")'),
+            'fn run_suite(class: &str) {\n    python("suite.py");\n}\n',
+            test("members_as_pods", 'run_suite("Members")'),
+        ]
+        self.write("it/all/runtimes.rs", "\n".join(functions))
+        self.write("it/all/forges.rs", "use super::runtimes::run_suite;\n" + test("push", 'run_suite("Forge")'))
+        self.write("it/all/moves.rs", test("one", "()"))
+
+        scripts = {
+            "suite": "from cluster import WORKSPACE\nfrom forge import Forge\nfrom members import (\n    Members,\n)\nunittest.main()\n",
+            "cluster": "",
+            "forge": "class Forge: pass\n",
+            "members": "class Members:\n    def test(self):\n        import os, writers\n",
+            "writers": "",
+            "kafka": 'from forge import Forge\nrun("tools/writers.py")\n',
+        }
+        for name, source in scripts.items():
+            self.write(f"it/scripts/{name}.py", source)
+        scenarios = Scenarios(self.root, "it/all", "it/scripts")
+
+        for selector, used in [
+            ("it all::runtimes::members_*", {"suite", "cluster", "members", "writers"}),
+            ("it all::runtimes::kafka", {"suite", "cluster", "kafka", "forge", "writers"}),
+            ("it all::forges::push", {"suite", "cluster", "forge"}),
+            ("it all::moves::*", set()),
+            ("it all::runtimes::*", set(scripts)),
+            ("it", set(scripts)),
+        ]:
+            unused = scenarios.unused_files([selector])
+            self.assertEqual({name for name in scripts if f"it/scripts/{name}.py" not in unused}, used, selector)
 
     def test_reads_the_summary_of_nextest(self):
         output = """        FAIL [   0.004s] (1/3) toy::it a::fails

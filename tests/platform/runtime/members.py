@@ -268,7 +268,16 @@ class Members(unittest.TestCase):
     def test_replaced_member_copies_the_data(self):
         [server] = servers(DATA_CENTERS.index(FAR))
         (server / "root/volume/marker").touch()
-        dujiang("service", "replace-member", "registry", "--dc", FAR)
+
+        def refusal():
+            try:
+                dujiang("service", "replace-member", "registry", "--dc", FAR)
+            except AssertionError as error:
+                return str(error)
+            return ""
+
+        # Two members suffice for writes, so the third member can still be starting after another test has killed it.
+        self.assertEqual(wait_for("the other members", refusal, lambda text: "must have caught up first" not in text), "")
 
         [server] = servers(DATA_CENTERS.index(FAR))
         self.assertFalse((server / "root/volume/marker").exists())
