@@ -3,6 +3,7 @@
 use std::fs;
 
 use dujiang_api::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::report::ReplicaState;
 use dujiang_api::status::Status;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
@@ -111,7 +112,40 @@ async fn damage_and_await_rebuild(cluster: &Cluster, number: usize) {
         b""
     );
 
+    until_primary_sees_new_copy(cluster, number).await;
     cluster.wait_healthy().await.unwrap();
+}
+
+/// Waits until the primary reports that a rebuilt replica streams.
+///
+/// A small replica is rebuilt between two reports of the primary, so the last report can still describe the old copy.
+/// A base backup ends with a switch to a new WAL segment, so only the new copy can have flushed what the new copy replays.
+async fn until_primary_sees_new_copy(cluster: &Cluster, number: usize) {
+    let control = cluster.control().unwrap();
+    let replayed = |status: &Status| {
+        let replica = &status.units[&unit(1)].replicas[&dc(number)];
+        let report = replica.report.as_ref()?;
+        let is_following = matches!(report.state, ReplicaState::Following { .. });
+        report.replayed.filter(|_| is_following)
+    };
+    let no_replay = |status: &Status| {
+        let is_missing = replayed(status).is_none();
+        is_missing.then(|| "the new copy replays no WAL".to_owned())
+    };
+    let new_position = replayed(&control.wait_for(TIMEOUT, no_replay).await.unwrap()).unwrap();
+
+    let unseen = |status: &Status| {
+        let view = &status.units[&unit(1)];
+        let home = view.replicas[&view.unit.status.home].report.as_ref();
+        let is_seen = match home.map(|report| &report.state) {
+            Some(ReplicaState::Primary { standbys, .. }) => standbys
+                .get(&dc(number))
+                .is_some_and(|standby| standby.streaming && standby.flushed >= new_position),
+            _ => false,
+        };
+        (!is_seen).then(|| format!("the primary does not report the new copy: {home:?}"))
+    };
+    control.wait_for(TIMEOUT, unseen).await.unwrap();
 }
 
 async fn pause_replay(cluster: &Cluster, number: usize) {
