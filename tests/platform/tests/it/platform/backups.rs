@@ -127,9 +127,10 @@ async fn restores_dropped_table_across_move_and_failover() {
                 .contains("restorable")
         );
     }
+    // The view `ledger_end` was dropped with the table, and the bank's apply hook reads that view.
     let error = failure(&cluster, "db verify unit-1").await;
     assert!(
-        error.contains("entries") && error.contains("does not exist"),
+        error.contains("ledger_end") && error.contains("does not exist"),
         "{error}"
     );
     db(
