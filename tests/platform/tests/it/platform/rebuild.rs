@@ -125,8 +125,10 @@ async fn until_primary_sees_new_copy(cluster: &Cluster, number: usize) {
     let replayed = |status: &Status| {
         let replica = &status.units[&unit(1)].replicas[&dc(number)];
         let report = replica.report.as_ref()?;
-        let is_following = matches!(report.state, ReplicaState::Following { .. });
-        report.replayed.filter(|_| is_following)
+        match report.state {
+            ReplicaState::Following { .. } => report.replayed,
+            _ => None,
+        }
     };
     let no_replay = |status: &Status| {
         let is_missing = replayed(status).is_none();
