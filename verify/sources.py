@@ -17,7 +17,7 @@ from fnmatch import fnmatchcase, filter as matching
 from . import Error, measurements, pages, record
 from .environment import without_make_options
 from .inventory import output_of
-from .scenarios import Scenarios
+from .scenarios import Scenarios, closure
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
 NOT_PROSE = re.compile(rb"^ *```.*?^ *```|^\|[^\n]*|<!--.*?-->", re.M | re.S)
@@ -123,11 +123,11 @@ class Snapshot:
         selected = [directory for directory in self._packages if any(fnmatchcase(directory, pattern) for pattern in patterns)]
         libraries = {name: directory for directory, (name, _) in self._packages.items() if directory.startswith("tests/")}
 
-        used = list(selected)
-        for directory in used:
+        def libraries_of(directory):
             _, dependencies = self._packages[directory]
-            used += [libraries[name] for name in dependencies if name in libraries and libraries[name] not in used]
+            return [libraries[name] for name in dependencies if name in libraries]
 
+        used = closure(selected, libraries_of)
         own = self._matching(f"{directory}/*" for directory in selected) - self._matching(self._catalog.outside_packages)
         shared = self._matching(f"{directory}/{pattern}" for directory in used for pattern in ["src/*", "Cargo.toml"])
         return {name for name in own | shared if not name.endswith(".md")}
