@@ -1,6 +1,5 @@
 <!-- One operation of any workflow: its controls, events and, once it has finished, its evidence report. -->
 <script lang="ts">
-  import { stringify } from 'yaml';
   import { discovery } from '../api/discovery.svelte';
   import type { Envelope, Operation } from '../api/generated';
   import { apiPath, getOptional } from '../api/http';
@@ -16,6 +15,7 @@
   import OperationControls from '../components/operations/OperationControls.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
   import RequestedChanges from '../components/operations/RequestedChanges.svelte';
+  import YamlLibrary from '../components/schema/YamlLibrary.svelte';
   import CommandOutput from '../components/services/CommandOutput.svelte';
   import Topology from '../components/topology/Topology.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
@@ -75,7 +75,9 @@
   <RequestedChanges {operation} />
   <details>
     <summary>YAML</summary>
-    <pre>{stringify(operation)}</pre>
+    <YamlLibrary>
+      {#snippet children({ stringify })}<pre>{stringify(operation)}</pre>{/snippet}
+    </YamlLibrary>
   </details>
   {#if spec.type === 'fleet'}<WaveProgress {operation} />{/if}
   {#if spec.type === 'pipeline-run'}{#key id}<RunProgress {operation} />{/key}{/if}

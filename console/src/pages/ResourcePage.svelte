@@ -1,6 +1,5 @@
 <!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
 <script lang="ts">
-  import { stringify } from 'yaml';
   import type { KindInfo, ProvisionStatus } from '../api/generated';
   import { apiPath, get } from '../api/http';
   import { live } from '../api/live.svelte';
@@ -13,6 +12,7 @@
   import DeleteDialog from '../components/resources/DeleteDialog.svelte';
   import EditButton from '../components/resources/EditButton.svelte';
   import SchemaValue from '../components/schema/SchemaValue.svelte';
+  import YamlLibrary from '../components/schema/YamlLibrary.svelte';
   import { pageTitle } from '../components/shell/menu';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
@@ -113,7 +113,9 @@
   {:else if activeTab === 'configuration' && extension?.Configuration}
     <extension.Configuration {name} />
   {:else if activeTab === 'yaml'}
-    <pre class="card">{stringify(resource)}</pre>
+    <YamlLibrary>
+      {#snippet children({ stringify })}<pre class="card">{stringify(resource)}</pre>{/snippet}
+    </YamlLibrary>
   {:else}
     {#each ['spec', 'status', 'metadata'] as const as part (part)}
       <Section title={t().fields[part]}>

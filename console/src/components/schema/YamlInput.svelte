@@ -1,34 +1,41 @@
 <!-- Edits a value as YAML. A syntax error prevents the form's submission. -->
 <script lang="ts">
   import type { HTMLTextareaAttributes } from 'svelte/elements';
-  import { parse, stringify } from 'yaml';
+  import YamlLibrary from './YamlLibrary.svelte';
 
   let { attributes, value, onchange }: { attributes: HTMLTextareaAttributes; value: unknown; onchange: (value: unknown) => void } =
     $props();
 
   // svelte-ignore state_referenced_locally
-  let text = $state(stringify(value, { aliasDuplicateObjects: false }) ?? '');
+  const initialValue = $state.snapshot(value);
+  let typedText = $state<string>();
   let error = $state('');
 
-  function oninput({ currentTarget }: { currentTarget: HTMLTextAreaElement }) {
+  function read(input: HTMLTextAreaElement, parse: (text: string) => unknown) {
+    typedText = input.value;
     try {
       // The JSON round trip rejects circular aliases.
-      onchange(JSON.parse(JSON.stringify(parse(currentTarget.value))) ?? undefined);
+      onchange(JSON.parse(JSON.stringify(parse(typedText))) ?? undefined);
       error = '';
     } catch (cause) {
       error = (cause as Error).message;
     }
-    currentTarget.setCustomValidity(error);
+    input.setCustomValidity(error);
   }
 </script>
 
-<textarea
-  {...attributes}
-  rows={Math.min(24, text.split('\n').length)}
-  placeholder="key: value"
-  spellcheck="false"
-  bind:value={text}
-  {oninput}></textarea>
+<YamlLibrary>
+  {#snippet children({ parse, stringify })}
+    {@const text = typedText ?? stringify(initialValue, { aliasDuplicateObjects: false }) ?? ''}
+    <textarea
+      {...attributes}
+      rows={Math.min(24, text.split('\n').length)}
+      placeholder="key: value"
+      spellcheck="false"
+      value={text}
+      oninput={(event) => read(event.currentTarget, parse)}></textarea>
+  {/snippet}
+</YamlLibrary>
 {#if error}<pre lang="en">{error}</pre>{/if}
 
 <style>
