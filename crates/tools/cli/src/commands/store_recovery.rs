@@ -142,7 +142,7 @@ pub(super) fn restore(
         "users, roles and settings are as of {taken_at:.0}: disable again every user who has left since then"
     ))?;
     output::line(if result.keeps_audit_log {
-        "the audit log continues; later operations and evidence are listed only if they were archived"
+        "the audit log has the entries that this host had received; other entries, later operations and evidence are listed only if they were archived"
     } else {
         "the old store has no usable audit log: later entries, operations and evidence are listed only if they were archived"
     })?;
