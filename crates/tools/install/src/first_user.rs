@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 /// The name of the administrator account that the installer creates on a platform that has no user yet.
 pub(crate) const NAME: &str = "admin";
 /// The hint on how to get a console password. Every `dujiang up` that does not print the password shows this hint,
-/// because the run that created the user may have been interrupted.
+/// because the run that created the user may have been interrupted. The hint does not tell the reader to reset
+/// `admin`, because a platform with separated duties has disabled that user.
 pub const PASSWORD_HINT: &str =
-    "`dujiang user reset admin` prints a new one-time password for the console";
+    "`dujiang user reset NAME` prints a new one-time password; `dujiang user list` shows the names";
 
 /// The initial user and their password, which is printed once and never stored in plain text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
