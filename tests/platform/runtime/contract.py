@@ -518,10 +518,6 @@ class Contract(RuntimeTestCase):
             result = application.invoke("sqlstate", query="SELECT * FROM scratch", session=temporary)
             self.assertEqual(result["sqlstate"], "57P01", result)
 
-
-class ProcessContract(Contract):
-    """The contract, and the tests that apply only to the process runtime. In a Pod, the kubelet writes the files of the settings."""
-
     def test_settings_that_a_host_cannot_write_are_reported(self):
         file = next(DATA.glob(f"dc/*/apps/{stock().id}/config.json"))
 
@@ -541,3 +537,7 @@ class ProcessContract(Contract):
         finally:
             file.rmdir()
         wait_for("the recovery", condition, lambda seen: seen["status"] == "True")
+
+    # In a Pod, the kubelet writes the files of the settings. A skipped test would count as not run.
+    if IMAGE:
+        del test_settings_that_a_host_cannot_write_are_reported

@@ -17,7 +17,7 @@ import unittest
 sys.dont_write_bytecode = True
 
 from applications import WORKSPACE
-from contract import Contract, ProcessContract
+from contract import Contract
 from delivery import Pipelines, Rollouts, Standards
 from failures import Failures
 from forge import Forge
@@ -30,7 +30,7 @@ from sql_compatibility import Postgres
 from standbys import Standbys
 
 __all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Members", "Nacos", "Pipelines", "Postgres", "Processes"]
-__all__ += ["ProcessContract", "Rollouts", "Rotation", "Singletons", "Standards", "Standbys", "Waves"]
+__all__ += ["Rollouts", "Rotation", "Singletons", "Standards", "Standbys", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

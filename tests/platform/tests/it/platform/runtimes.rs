@@ -365,7 +365,7 @@ async fn django_image_runs_as_pods() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn processes_fulfill_the_contract() {
-    run_suite(&cluster().await, "ProcessContract", None);
+    run_suite(&cluster().await, "Contract", None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
