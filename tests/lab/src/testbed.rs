@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use dujiang_api::operation::Move;
 use dujiang_api::status::Status;
 use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::RetryPolicy;
@@ -334,7 +335,7 @@ impl Testbed {
         })
     }
 
-    /// Waits until the platform is healthy and, under `load`, every unit has committed a new write.
+    /// Waits until the platform is healthy, no move is left and, under `load`, every unit has committed a new write.
     pub async fn await_recovery(
         &self,
         result: &mut CaseResult,
@@ -345,7 +346,9 @@ impl Testbed {
         let unmet = |status: &Status| {
             let mut status = status.clone();
             status.units.retain(|name, _| served.contains(name));
-            Goal::Healthy.unmet(&status)
+            Goal::Healthy
+                .unmet(&status)
+                .or_else(|| unfinished_move(&status))
         };
         let control = self.cluster().control()?;
         if let Err(error) = control.wait_for(RECOVERY_TIMEOUT, unmet).await {
@@ -451,4 +454,16 @@ fn has_stuck_messages(report: &Report, outage_s: f64) -> bool {
     let may_be_backing_off = report.backlog > 0 && outage_s >= wait_s;
 
     report.settled_s >= wait_s && !may_be_backing_off
+}
+
+/// Describes a move that has not ended, if there is one.
+///
+/// A requested move can wait for seconds while its unit is healthy, for example until the target's promise to the
+/// primary expires. If the checks began meanwhile, the move would close their database connections.
+fn unfinished_move(status: &Status) -> Option<String> {
+    status
+        .operations
+        .iter()
+        .find(|operation| operation.spec.is::<Move>())
+        .map(|operation| format!("{} has not ended", operation.metadata.name))
 }
