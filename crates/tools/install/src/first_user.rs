@@ -12,7 +12,7 @@ pub(crate) const NAME: &str = "admin";
 /// because the run that created the user may have been interrupted. The hint does not tell the reader to reset
 /// `admin`, because a platform with separated duties has disabled that user.
 pub const PASSWORD_HINT: &str =
-    "`dujiang user reset NAME` prints a new one-time password; `dujiang user list` shows the names";
+    "`dujiang user reset NAME` prints a new one-time password; see `dujiang user list`";
 
 /// The initial user and their password, which is printed once and never stored in plain text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
