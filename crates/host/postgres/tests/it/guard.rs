@@ -401,9 +401,12 @@ async fn primary_stops_when_guard_is_killed() {
     let before = a.processes();
     guard.signal(Signal::SIGKILL);
 
-    // No replica method is called, so only the kernel acts.
-    wait_for("the exit of every process", || a.processes().is_empty()).await;
-    assert!(before.into_iter().all(|pid| !is_alive(pid)));
+    // No replica method is called, so only the kernel acts. An exiting process loses its working directory, by which
+    // `processes` finds the process, before it becomes a zombie. The test therefore waits for both events.
+    wait_for("the exit of every process", || {
+        a.processes().is_empty() && before.iter().all(|&pid| !is_alive(pid))
+    })
+    .await;
     assert_eq!(guard.exit(), None, "a killed guard writes no exit record");
 
     a.wait_for("the exit", |process| {
