@@ -12,6 +12,7 @@ from applications import PROGRAMS, Application, stock
 from cluster import dujiang, run, wait_for
 
 RNACOS = Path(__file__).resolve().parents[3] / "target/tools/rnacos/bin/rnacos"
+RNACOS_STARTS_MAX = 5
 CLIENT_VERSIONS = ["2.5.1", "3.0.3", "3.2.1"]
 ENCODING = ["-Dfile.encoding=UTF-8", "-Dstdout.encoding=UTF-8"]
 # The intended differences: what the independent server permits, with a part of the sidecar's refusal.
@@ -48,17 +49,8 @@ def change_on_platform(text):
 
 
 @contextlib.contextmanager
-def independent_server(stock_port):
-    """Runs r-nacos in its own network namespace, with one instance of `stock`. Yields the process ID and a `change` function."""
-
-    def request(method, path, **fields):
-        options = [word for name, value in fields.items() for word in ("--data-urlencode", f"{name}={value}")]
-        url = f"http://127.0.0.1:8848/nacos/v1/{path}"
-        return run("nsenter", "--net", f"--target={server.pid}", "curl", "-sSfG", "-X", method, *options, url)
-
-    def change(text):
-        request("POST" if text else "DELETE", "cs/configs", dataId="teller.yaml", group="DEFAULT_GROUP", content=text)
-
+def rnacos_process():
+    """Runs an empty r-nacos in its own network namespace. Yields the process ID."""
     with tempfile.TemporaryDirectory() as directory:
         # The instance of `stock` sends no heartbeats.
         timeouts = {f"RNACOS_NAMING_{name}_TIMEOUT_SECOND": "3600" for name in ["HEALTH", "INSTANCE"]}
@@ -68,11 +60,48 @@ def independent_server(stock_port):
         with subprocess.Popen(command, cwd=directory, env=variables, stdout=subprocess.DEVNULL) as server:
             try:
                 wait_for("r-nacos to start", lambda: Path(f"/proc/{server.pid}/exe").resolve() == RNACOS.resolve())
-                wait_for("r-nacos to accept writes", lambda: request("POST", "cs/configs", dataId="ready", group="test", content="1"))
-                request("POST", "ns/instance", serviceName="stock", ip="127.0.0.1", port=stock_port)
-                yield server.pid, change
+                yield server.pid
             finally:
                 server.kill()
+
+
+def request(pid, method, path, **fields):
+    """Calls the HTTP API of the r-nacos with this process ID, and returns the response's body. Raises AssertionError if the call fails."""
+    options = [word for name, value in fields.items() for word in ("--data-urlencode", f"{name}={value}")]
+    url = f"http://127.0.0.1:8848/nacos/v1/{path}"
+    return run("nsenter", "--net", f"--target={pid}", "curl", "-sSfG", "-X", method, *options, url)
+
+
+def stores_documents(pid):
+    """Waits until r-nacos acknowledges a document, and returns whether that document can be read."""
+    document = {"dataId": "ready", "group": "test"}
+    wait_for("r-nacos to accept writes", lambda: request(pid, "POST", "cs/configs", **document, content="1"))
+
+    try:
+        return request(pid, "GET", "cs/configs", **document) == "1"
+    except AssertionError:
+        return False
+
+
+@contextlib.contextmanager
+def independent_server(stock_port):
+    """Runs r-nacos with one instance of `stock`. Yields the process ID and a `change` function.
+
+    On a busy machine, r-nacos 0.8.8 can apply its first Raft entry before its state machine is initialized. The state machine then
+    panics, and the server acknowledges documents without storing them. Such a server is replaced before any client uses it.
+    """
+
+    def change(text):
+        request(pid, "POST" if text else "DELETE", "cs/configs", dataId="teller.yaml", group="DEFAULT_GROUP", content=text)
+
+    for _ in range(RNACOS_STARTS_MAX):
+        with rnacos_process() as pid:
+            if stores_documents(pid):
+                request(pid, "POST", "ns/instance", serviceName="stock", ip="127.0.0.1", port=stock_port)
+                yield pid, change
+                return
+
+    raise AssertionError(f"r-nacos stored no document in {RNACOS_STARTS_MAX} starts; its errors are above")
 
 
 class Nacos(unittest.TestCase):
