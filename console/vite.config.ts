@@ -3,22 +3,11 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { svelte } from '@sveltejs/vite-plugin-svelte';
-import { marked } from 'marked';
 import { type Plugin, defineConfig } from 'vite';
+import { runbooks } from './runbook-plugin';
 
 /** The running platform to which the development server proxies API requests. */
 const backend = process.env['DUJIANG_CONSOLE'] ?? 'http://127.0.1.1:7080';
-
-/** Compiles Markdown runbooks to HTML. */
-const runbooks: Plugin = {
-  name: 'runbooks',
-  enforce: 'pre',
-  transform(text, id) {
-    if (!id.endsWith('.md')) return null;
-    const page = text.replaceAll(/\]\(([\w-]+)\.md\)/g, '](/alerts/$1)');
-    return `export default ${JSON.stringify(marked.parse(page, { async: false }))};`;
-  },
-};
 
 /** Writes a gzip copy of each asset for the API server to serve. */
 const precompress: Plugin = {

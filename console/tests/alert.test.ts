@@ -26,11 +26,11 @@ test('sorts by severity, then age', () => {
 });
 
 test('links only runbooks and HTTP URLs', () => {
-  const of = (runbook_url: string) => runbookOf({ runbook_url });
-  expect(of('docs/runbooks/DiskAlmostFull.md')).toEqual({ name: 'DiskAlmostFull' });
+  const of = (runbook_url: string) => runbookOf({ runbook_url }, ['DiskAlmostFull']);
+  expect(of('docs/runbooks/hosts.md#diskalmostfull')).toEqual({ name: 'DiskAlmostFull' });
   expect(of('https://wiki.bank.example/disk')).toEqual({ href: 'https://wiki.bank.example/disk' });
-  for (const url of ['', 'javascript:alert(1)', 'docs/runbooks/../secret.md']) expect(of(url)).toBeNull();
-  expect(runbookOf(undefined)).toBeNull();
+  for (const url of ['', 'javascript:alert(1)', 'docs/runbooks/../secret.md', 'docs/runbooks/hosts.md#unknown']) expect(of(url)).toBeNull();
+  expect(runbookOf(undefined, [])).toBeNull();
 });
 
 test('matches silences despite external labels', () => {

@@ -5,7 +5,6 @@ import { zh } from '../src/i18n/zh';
 import { catalog, term, translateText } from '../src/i18n/zh/server';
 import composed from '../src/i18n/zh/server/composed.json';
 import { render } from '../src/model/translator';
-import { runbooks } from '../src/runbook-texts';
 import { messages, names } from './messages/extract.mjs';
 
 const TIMEOUT_MS = 60_000;
@@ -78,11 +77,6 @@ test.each([
   'a of b in c, '.repeat(150),
   ': '.repeat(999),
 ])('keeps unknown or hostile text (%#)', (text) => expect(translateText(text)).toBe(text));
-
-test('every runbook has a translation with the same commands', () => {
-  const commands = (all) => Object.fromEntries([...all].map(([name, html]) => [name, matches(html, /<code.*?<\/code>/g)]));
-  expect(commands(runbooks.zh)).toEqual(commands(runbooks.en));
-});
 
 test('the browser check tells sentences from names', () => {
   const texts = ['单元 is not serving', 'Permission denied', 'emei/web/dev unit-1 chengdu-1', '请运行 `git fetch origin`', '5 MiB'];

@@ -44,10 +44,11 @@ export function identifyingLabels({ labels }: Alert): Labels {
   return Object.fromEntries(Object.entries(labels).filter(([name]) => !['alertname', 'severity', 'dujiang_digest'].includes(name)));
 }
 
-/** Resolves `runbook_url` to a bundled runbook or an external page. */
-export function runbookOf(annotations: Record<string, string> | undefined): { name: string } | { href: string } | null {
+/** Resolves `runbook_url` to one of the bundled runbooks in `names`, or to an external page. */
+export function runbookOf(annotations: Record<string, string> | undefined, names: Iterable<string>): { name: string } | { href: string } | null {
   const url = annotations?.['runbook_url'] ?? '';
-  const bundled = /^docs\/runbooks\/([\w-]+)\.md$/.exec(url)?.[1];
+  const anchor = /^docs\/runbooks\/[\w-]+\.md#(\w+)$/.exec(url)?.[1];
+  const bundled = [...names].find((name) => name.toLowerCase() === anchor);
   if (bundled) return { name: bundled };
   // Other schemes, such as `javascript:`, must not become links.
   return /^https?:\/\//.test(url) ? { href: url } : null;

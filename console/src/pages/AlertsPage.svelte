@@ -34,11 +34,11 @@
 </script>
 
 {#snippet actions(rule: Rule, alert?: Alert)}
-  {@const runbook = runbookOf((alert ?? rule).annotations)}
+  {@const runbook = runbookOf((alert ?? rule).annotations, runbookNames)}
   {@const labels = { alertname: rule.name, ...(alert && identifyingLabels(alert)) }}
   {#if runbook && 'href' in runbook}
     <a href={runbook.href} target="_blank" rel="noreferrer">{text.runbook}</a>
-  {:else if runbook && runbookNames.has(runbook.name)}
+  {:else if runbook}
     <a href={pathTo('alerts', runbook.name)}>{text.runbook}</a>
   {/if}
   <ActionButton label="{t().silences.create}…" permission="alerts.silence" onclick={() => (silencing = labels)} />

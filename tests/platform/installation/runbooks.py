@@ -6,9 +6,16 @@ from commands import ROOT, run
 from servers import on
 
 
+def text_of(runbook: str) -> str:
+    """Returns the English text under the heading `## RUNBOOK`, from whichever page has that heading."""
+    pages = [page for page in (ROOT / "docs/runbooks").glob("*.md") if not page.name.endswith(".zh.md")]
+    [text] = [text for page in pages for text in page.read_text().split("\n## ") if text.startswith(f"{runbook}\n")]
+    return text
+
+
 def follow(runbook, heading):
     """Runs one section. REQUEST stands for what an earlier command has asked to have approved."""
-    sections = (ROOT / f"docs/runbooks/{runbook}.md").read_text().split("\n## ")
+    sections = text_of(runbook).split("\n### ")
     [section] = [text for text in sections if re.match(rf"(\d+\. )?{re.escape(heading)}\n", text)]
     commands = re.findall(r"^([a-z0-9-]+)[#$] (.+)$", section, re.M)
     assert commands, f"{heading} in {runbook} has no commands"

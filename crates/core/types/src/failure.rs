@@ -15,10 +15,10 @@ const EXIT_UNREACHABLE: u8 = 4;
 
 /// The remedy when no control server accepts a connection.
 pub const HINT_NO_CONNECTION: &str = "check the address and the network; if the control hosts are down, follow the runbook NoLeader, \
-                                  or RegionLoss if a whole region is down (docs/runbooks/RegionLoss.md)";
+                                  or RegionLoss if a whole region is down (docs/runbooks/regions.md#regionloss)";
 /// The remedy when control servers accept connections, but none serves the request.
 pub const HINT_NOT_SERVING: &str = "try again; if that fails for a minute, follow the runbook NoLeader, \
-                                or RegionLoss if a whole region is down (docs/runbooks/RegionLoss.md)";
+                                or RegionLoss if a whole region is down (docs/runbooks/regions.md#regionloss)";
 
 /// The error with which a command-line program ends: a message, an exit code and possibly a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -14,7 +14,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, integration: webhook }
             exp_annotations:
               summary: "Notifications from a by webhook are not delivered"
-              runbook_url: docs/runbooks/NotificationsFailing.md
+              runbook_url: docs/runbooks/monitoring.md#notificationsfailing
       - { eval_time: 20m, alertname: NotificationsFailing }
 
   - name: expired lease
@@ -30,7 +30,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, unit: u }
             exp_annotations:
               summary: "The lease of unit u in a expired 20m 0s ago"
-              runbook_url: docs/runbooks/LeaseLost.md
+              runbook_url: docs/runbooks/units.md#leaselost
       - { eval_time: 75m, alertname: LeaseLost }
 
   - name: drift alert survives an agent restart
@@ -46,7 +46,7 @@ tests:
           - exp_labels: { severity: critical, dc: a, unit: u, setting: fsync }
             exp_annotations:
               summary: "fsync of unit u was overridden in a"
-              runbook_url: docs/runbooks/ConfigurationDrift.md
+              runbook_url: docs/runbooks/units.md#configurationdrift
       - { eval_time: 75m, alertname: ConfigurationDrift }
 
   - name: degraded sync set of synchronous units only
@@ -63,7 +63,7 @@ tests:
           - exp_labels: { severity: critical, unit: sync }
             exp_annotations:
               summary: "The sync set of unit sync is missing replicas"
-              runbook_url: docs/runbooks/DurabilityDegraded.md
+              runbook_url: docs/runbooks/units.md#durabilitydegraded
 
   - name: 5% error rate
     interval: 10s
@@ -78,7 +78,7 @@ tests:
           - exp_labels: { severity: critical, dc: a }
             exp_annotations:
               summary: "The gateway error rate in a is 5%"
-              runbook_url: docs/runbooks/ErrorRateHigh.md
+              runbook_url: docs/runbooks/applications.md#errorratehigh
 
   - name: a rule fails for a few minutes
     interval: 1m
@@ -92,7 +92,7 @@ tests:
           - exp_labels: { severity: critical, dc: a }
             exp_annotations:
               summary: "The collector in a cannot evaluate a rule, so some faults may raise no alerts"
-              runbook_url: docs/runbooks/RuleEvaluationFailing.md
+              runbook_url: docs/runbooks/monitoring.md#ruleevaluationfailing
       - { eval_time: 12m, alertname: RuleEvaluationFailing }
 
   - name: stalled remote write
@@ -109,7 +109,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, remote_name: b }
             exp_annotations:
               summary: "Remote write from a to b is lagging by 20m 0s"
-              runbook_url: docs/runbooks/RemoteWriteFailing.md
+              runbook_url: docs/runbooks/monitoring.md#remotewritefailing
 
   # Unit u has a sustained 2% error rate; unit v is slow only briefly.
   - name: fast error budget burn
@@ -131,7 +131,7 @@ tests:
           - exp_labels: { severity: critical, unit: u, objective: availability }
             exp_annotations:
               summary: "2% of requests to unit u missed the availability SLO in the last hour"
-              runbook_url: docs/runbooks/ErrorBudgetFastBurn.md
+              runbook_url: docs/runbooks/applications.md#errorbudgetfastburn
 
   # Unit u burns at five times the sustainable rate, below the fast threshold; unit v has recovered.
   - name: slow error budget burn
@@ -151,7 +151,7 @@ tests:
           - exp_labels: { severity: warning, unit: u, objective: availability }
             exp_annotations:
               summary: "0.5% of requests to unit u missed the availability SLO in the last six hours"
-              runbook_url: docs/runbooks/ErrorBudgetSlowBurn.md
+              runbook_url: docs/runbooks/applications.md#errorbudgetslowburn
 
   - name: p99 latency above one second
     interval: 1m
@@ -170,7 +170,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The p99 latency of unit u is 2.35s"
-              runbook_url: docs/runbooks/LatencyHigh.md
+              runbook_url: docs/runbooks/applications.md#latencyhigh
 
   - name: failover unavailable for synchronous units only
     interval: 10s
@@ -187,7 +187,7 @@ tests:
           - exp_labels: { severity: critical, unit: sync }
             exp_annotations:
               summary: "Unit sync cannot fail over automatically"
-              runbook_url: docs/runbooks/AutomaticFailoverUnavailable.md
+              runbook_url: docs/runbooks/units.md#automaticfailoverunavailable
 
   - name: sustained but not transient replication lag
     interval: 10s
@@ -201,7 +201,7 @@ tests:
           - exp_labels: { severity: warning, unit: u, replica: b }
             exp_annotations:
               summary: "The replication lag of unit u in b is 45s"
-              runbook_url: docs/runbooks/ReplicationLagHigh.md
+              runbook_url: docs/runbooks/units.md#replicationlaghigh
 
   - name: damaged replica and stalled replay
     interval: 10s
@@ -217,14 +217,14 @@ tests:
           - exp_labels: { severity: warning, unit: u, dc: b }
             exp_annotations:
               summary: "The replica of unit u in b has damaged files"
-              runbook_url: docs/runbooks/ReplicaDamaged.md
+              runbook_url: docs/runbooks/units.md#replicadamaged
       - eval_time: 5m
         alertname: ReplayLagHigh
         exp_alerts:
           - exp_labels: { severity: warning, unit: u, dc: c }
             exp_annotations:
               summary: "WAL replay of unit u in c is paused, delayed or lagging"
-              runbook_url: docs/runbooks/ReplayLagHigh.md
+              runbook_url: docs/runbooks/units.md#replaylaghigh
 
   - name: a database grows to its size limit
     interval: 1m
@@ -239,7 +239,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The database of unit u is close to its size limit"
-              runbook_url: docs/runbooks/DatabaseAlmostFull.md
+              runbook_url: docs/runbooks/databases.md#databasealmostfull
       - { eval_time: 3m, alertname: DatabaseFull, exp_alerts: [] }
       - { eval_time: 8m, alertname: DatabaseAlmostFull, exp_alerts: [] }
       - eval_time: 8m
@@ -248,7 +248,7 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "The database of unit u is full and refuses new data"
-              runbook_url: docs/runbooks/DatabaseFull.md
+              runbook_url: docs/runbooks/databases.md#databasefull
 
   - name: PostgreSQL is in trouble on one unit, and healthy on another unit
     interval: 1m
@@ -276,35 +276,35 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "The database of unit u has used half of its transaction IDs, and needs a vacuum"
-              runbook_url: docs/runbooks/TransactionIdWraparound.md
+              runbook_url: docs/runbooks/databases.md#transactionidwraparound
       - eval_time: 7m
         alertname: ConnectionsAlmostExhausted
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The application of unit u uses more than 90% of its database connections"
-              runbook_url: docs/runbooks/ConnectionsAlmostExhausted.md
+              runbook_url: docs/runbooks/databases.md#connectionsalmostexhausted
       - eval_time: 7m
         alertname: LongTransaction
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "A transaction on the primary of unit u has been open for more than an hour"
-              runbook_url: docs/runbooks/LongTransaction.md
+              runbook_url: docs/runbooks/databases.md#longtransaction
       - eval_time: 7m
         alertname: LockWaitLong
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "Statements on unit u keep waiting for locks"
-              runbook_url: docs/runbooks/LockWaitLong.md
+              runbook_url: docs/runbooks/databases.md#lockwaitlong
       - eval_time: 7m
         alertname: ReplicationSlotLagging
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "A replication slot of unit u retains more than half of the permitted WAL"
-              runbook_url: docs/runbooks/ReplicationSlotLagging.md
+              runbook_url: docs/runbooks/databases.md#replicationslotlagging
 
   - name: the messages of one unit wait
     interval: 1m
@@ -321,7 +321,7 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "Messages from unit u to other units have been waiting for more than a minute"
-              runbook_url: docs/runbooks/MessageBacklogOld.md
+              runbook_url: docs/runbooks/units.md#messagebacklogold
 
   - name: a job sets a record aside in one unit, and keeps failing in another
     interval: 1m
@@ -341,14 +341,14 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "A background job of unit u skips records that it cannot process"
-              runbook_url: docs/runbooks/RecordsSetAside.md
+              runbook_url: docs/runbooks/applications.md#recordssetaside
       - eval_time: 20m
         alertname: BackgroundJobFailing
         exp_alerts:
           - exp_labels: { severity: critical, unit: v }
             exp_annotations:
               summary: "A background job of unit v has been failing for 15 minutes"
-              runbook_url: docs/runbooks/BackgroundJobFailing.md
+              runbook_url: docs/runbooks/applications.md#backgroundjobfailing
 
   - name: a change feed is pending, then late, then nearly full, and stops
     interval: 1m
@@ -368,28 +368,28 @@ tests:
           - exp_labels: { severity: warning, unit: u, feed: f }
             exp_annotations:
               summary: "The change feed f is behind or cannot be read in unit u"
-              runbook_url: docs/runbooks/ChangeFeedLagging.md
+              runbook_url: docs/runbooks/databases.md#changefeedlagging
       - eval_time: 28m
         alertname: ChangeFeedLagging
         exp_alerts:
           - exp_labels: { severity: warning, unit: u, feed: f }
             exp_annotations:
               summary: "The change feed f is behind or cannot be read in unit u"
-              runbook_url: docs/runbooks/ChangeFeedLagging.md
+              runbook_url: docs/runbooks/databases.md#changefeedlagging
       - eval_time: 38m
         alertname: ChangeFeedLagging
         exp_alerts:
           - exp_labels: { severity: warning, unit: u, feed: f }
             exp_annotations:
               summary: "The change feed f is behind or cannot be read in unit u"
-              runbook_url: docs/runbooks/ChangeFeedLagging.md
+              runbook_url: docs/runbooks/databases.md#changefeedlagging
       - eval_time: 42m
         alertname: ChangeFeedStopped
         exp_alerts:
           - exp_labels: { severity: warning, unit: u, feed: f }
             exp_annotations:
               summary: "The change feed f has stopped in unit u"
-              runbook_url: docs/runbooks/ChangeFeedStopped.md
+              runbook_url: docs/runbooks/databases.md#changefeedstopped
 
   - name: the reverse replication of an upgrade stops
     interval: 1m
@@ -404,7 +404,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The logical replication of unit u has stopped"
-              runbook_url: docs/runbooks/LogicalReplicationStopped.md
+              runbook_url: docs/runbooks/databases.md#logicalreplicationstopped
       - { eval_time: 13m, alertname: LogicalReplicationLagging }
       - eval_time: 20m
         alertname: LogicalReplicationLagging
@@ -412,7 +412,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The logical replication of unit u is more than 512 MiB behind"
-              runbook_url: docs/runbooks/LogicalReplicationLagging.md
+              runbook_url: docs/runbooks/databases.md#logicalreplicationlagging
 
   - name: the archive of one unit stops
     interval: 1m
@@ -427,7 +427,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "WAL archiving or the last backup of unit u has failed"
-              runbook_url: docs/runbooks/BackupFailing.md
+              runbook_url: docs/runbooks/backups.md#backupfailing
       - { eval_time: 30m, alertname: RecoveryWindowStale }
       - eval_time: 45m
         alertname: RecoveryWindowStale
@@ -435,7 +435,7 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "The recent commits of unit u cannot be restored from a backup"
-              runbook_url: docs/runbooks/RecoveryWindowStale.md
+              runbook_url: docs/runbooks/backups.md#recoverywindowstale
 
   - name: a gap in the archive is found and repaired
     interval: 1m
@@ -449,7 +449,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "A backup or a WAL segment of unit u is damaged or missing"
-              runbook_url: docs/runbooks/BackupDamaged.md
+              runbook_url: docs/runbooks/backups.md#backupdamaged
       - { eval_time: 9m, alertname: BackupDamaged }
 
   - name: the last test restore is nine days old
@@ -464,7 +464,7 @@ tests:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "No test restore of unit u has succeeded in the last eight days"
-              runbook_url: docs/runbooks/BackupNotVerified.md
+              runbook_url: docs/runbooks/backups.md#backupnotverified
 
   - name: a changed collation library and a corrupt index
     interval: 1m
@@ -480,14 +480,14 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "A replica of unit u has another version of a collation or an extension than the data"
-              runbook_url: docs/runbooks/VersionMismatch.md
+              runbook_url: docs/runbooks/databases.md#versionmismatch
       - eval_time: 3m
         alertname: DatabaseCorrupt
         exp_alerts:
           - exp_labels: { severity: critical, unit: v }
             exp_annotations:
               summary: "A table or an index of unit v is corrupt"
-              runbook_url: docs/runbooks/DatabaseCorrupt.md
+              runbook_url: docs/runbooks/databases.md#databasecorrupt
 
   - name: discrepancies after a restore
     interval: 1m
@@ -501,7 +501,7 @@ tests:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "A restore has left discrepancies in unit u that need a correction"
-              runbook_url: docs/runbooks/RestoreUnresolved.md
+              runbook_url: docs/runbooks/backups.md#restoreunresolved
 
   - name: a lasting and a passing reconciliation failure
     interval: 1m
@@ -515,7 +515,7 @@ tests:
           - exp_labels: { severity: warning, controller: cloud }
             exp_annotations:
               summary: "The cloud controller fails for 2 of its objects"
-              runbook_url: docs/runbooks/ReconciliationFailing.md
+              runbook_url: docs/runbooks/control-plane.md#reconciliationfailing
 
   - name: an object store without one of its hosts
     interval: 1m
@@ -529,7 +529,7 @@ tests:
           - exp_labels: { severity: critical, condition: Replicated }
             exp_annotations:
               summary: "The object store is not Replicated"
-              runbook_url: docs/runbooks/ObjectStoreDegraded.md
+              runbook_url: docs/runbooks/applications.md#objectstoredegraded
 
   - name: singletons and volumes
     interval: 1m
@@ -551,28 +551,28 @@ tests:
           - exp_labels: { severity: critical, application: a }
             exp_annotations:
               summary: "A singleton of a is not ready"
-              runbook_url: docs/runbooks/SingletonNotReady.md
+              runbook_url: docs/runbooks/applications.md#singletonnotready
       - eval_time: 8m
         alertname: VolumeAlmostFull
         exp_alerts:
           - exp_labels: { severity: warning, application: a }
             exp_annotations:
               summary: "The volume of a is almost full"
-              runbook_url: docs/runbooks/VolumeAlmostFull.md
+              runbook_url: docs/runbooks/applications.md#volumealmostfull
       - eval_time: 8m
         alertname: VolumeBackupOverdue
         exp_alerts:
           - exp_labels: { severity: warning, application: a }
             exp_annotations:
               summary: "The volume of a has no recent backup"
-              runbook_url: docs/runbooks/VolumeBackupOverdue.md
+              runbook_url: docs/runbooks/backups.md#volumebackupoverdue
       - eval_time: 8m
         alertname: BucketBackupOverdue
         exp_alerts:
           - exp_labels: { severity: warning, application: a }
             exp_annotations:
               summary: "The bucket of a has no recent backup"
-              runbook_url: docs/runbooks/BucketBackupOverdue.md
+              runbook_url: docs/runbooks/backups.md#bucketbackupoverdue
 
   - name: services that are closed, lack a member or lack a backup
     interval: 1m
@@ -593,7 +593,7 @@ tests:
           - exp_labels: { severity: critical, application: a }
             exp_annotations:
               summary: "The service a accepts no writes"
-              runbook_url: docs/runbooks/ServiceNotReady.md
+              runbook_url: docs/runbooks/applications.md#servicenotready
       - { eval_time: 8m, alertname: ServiceNotReplicated }
       - eval_time: 12m
         alertname: ServiceNotReplicated
@@ -601,14 +601,14 @@ tests:
           - exp_labels: { severity: warning, application: b }
             exp_annotations:
               summary: "A member of the service b is down or has not caught up"
-              runbook_url: docs/runbooks/ServiceNotReplicated.md
+              runbook_url: docs/runbooks/applications.md#servicenotreplicated
       - eval_time: 8m
         alertname: ServiceBackupOverdue
         exp_alerts:
           - exp_labels: { severity: warning, application: b }
             exp_annotations:
               summary: "The service b has no recent backup"
-              runbook_url: docs/runbooks/ServiceBackupOverdue.md
+              runbook_url: docs/runbooks/backups.md#servicebackupoverdue
 
   - name: volumes of members with too small a share or too few bytes free
     interval: 1m
@@ -630,11 +630,11 @@ tests:
           - exp_labels: { severity: warning, application: small, process: small, dc: a }
             exp_annotations:
               summary: "The member of small in a has an almost full volume"
-              runbook_url: docs/runbooks/MemberVolumeAlmostFull.md
+              runbook_url: docs/runbooks/applications.md#membervolumealmostfull
           - exp_labels: { severity: warning, application: large, process: large, dc: a }
             exp_annotations:
               summary: "The member of large in a has an almost full volume"
-              runbook_url: docs/runbooks/MemberVolumeAlmostFull.md
+              runbook_url: docs/runbooks/applications.md#membervolumealmostfull
 
   - name: durable caches without a primary or a replica
     interval: 1m
@@ -650,14 +650,14 @@ tests:
           - exp_labels: { severity: critical, application: a }
             exp_annotations:
               summary: "The cache of a has no primary"
-              runbook_url: docs/runbooks/CacheUnavailable.md
+              runbook_url: docs/runbooks/applications.md#cacheunavailable
       - eval_time: 8m
         alertname: CacheNotReplicated
         exp_alerts:
           - exp_labels: { severity: warning, application: b }
             exp_annotations:
               summary: "The cache of b has no in-sync replica in another data center"
-              runbook_url: docs/runbooks/CacheNotReplicated.md
+              runbook_url: docs/runbooks/applications.md#cachenotreplicated
 
   - name: applications without a host
     interval: 1m
@@ -670,7 +670,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "Applications without enough suitable hosts: 2"
-              runbook_url: docs/runbooks/ApplicationUnplaced.md
+              runbook_url: docs/runbooks/applications.md#applicationunplaced
 
   - name: store at 90% of its quota
     interval: 1m
@@ -686,7 +686,7 @@ tests:
           - exp_labels: { severity: warning, dc: a }
             exp_annotations:
               summary: "The control store in a has used 90% of its quota"
-              runbook_url: docs/runbooks/StoreAlmostFull.md
+              runbook_url: docs/runbooks/control-plane.md#storealmostfull
 
   - name: failing archive
     interval: 1m
@@ -702,7 +702,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "Records have not been archived for an hour"
-              runbook_url: docs/runbooks/ArchiveLagging.md
+              runbook_url: docs/runbooks/control-plane.md#archivelagging
       - { eval_time: 10m, alertname: ArchiveIncomplete }
       - eval_time: 20m
         alertname: ArchiveIncomplete
@@ -710,7 +710,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "The repository lacks archived records"
-              runbook_url: docs/runbooks/ArchiveIncomplete.md
+              runbook_url: docs/runbooks/control-plane.md#archiveincomplete
       - { eval_time: 10m, alertname: StoreBackupStale }
       - eval_time: 20m
         alertname: StoreBackupStale
@@ -718,7 +718,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "No store backup has passed its test restore for six hours"
-              runbook_url: docs/runbooks/StoreBackupStale.md
+              runbook_url: docs/runbooks/control-plane.md#storebackupstale
 
   # Both certificates are valid for two hours. Only the postgres certificate is renewed.
   - name: overdue certificate renewal
@@ -736,7 +736,7 @@ tests:
           - exp_labels: { severity: critical, dc: a, identity: gateway }
             exp_annotations:
               summary: "The gateway certificate in a was not renewed and expires in 20m 0s"
-              runbook_url: docs/runbooks/CertificateExpiring.md
+              runbook_url: docs/runbooks/hosts.md#certificateexpiring
 
   - name: expiring certificate of an application
     interval: 1m
@@ -750,7 +750,7 @@ tests:
           - exp_labels: { severity: warning, application: shop }
             exp_annotations:
               summary: "The TLS certificate of application shop expires within 14 days, or has expired"
-              runbook_url: docs/runbooks/TlsCertificateExpiring.md
+              runbook_url: docs/runbooks/applications.md#tlscertificateexpiring
 
   - name: exposed root key
     interval: 1m
@@ -765,7 +765,7 @@ tests:
           - exp_labels: { severity: warning, key: platform-ca }
             exp_annotations:
               summary: "The root key platform-ca should be rotated"
-              runbook_url: docs/runbooks/KeyRotationDue.md
+              runbook_url: docs/runbooks/hosts.md#keyrotationdue
 
   - name: failed drill
     interval: 1m
@@ -780,7 +780,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "A drill failed 20m 0s ago"
-              runbook_url: docs/runbooks/DrillFailed.md
+              runbook_url: docs/runbooks/units.md#drillfailed
 
   - name: full, filling and stable disks
     interval: 1m
@@ -798,14 +798,14 @@ tests:
           - exp_labels: { severity: critical, dc: a, host: a1, device: /dev/a, fstype: ext4, mountpoint: /full }
             exp_annotations:
               summary: "/full on a1 has 4% free space"
-              runbook_url: docs/runbooks/DiskAlmostFull.md
+              runbook_url: docs/runbooks/hosts.md#diskalmostfull
       - eval_time: 50m
         alertname: DiskFillingUp
         exp_alerts:
           - exp_labels: { severity: warning, dc: a, host: a1, device: /dev/b, fstype: ext4, mountpoint: /fills }
             exp_annotations:
               summary: "/fills on a1 is predicted to be full within 24 hours"
-              runbook_url: docs/runbooks/DiskFillingUp.md
+              runbook_url: docs/runbooks/hosts.md#diskfillingup
 
   - name: low memory
     interval: 1m
@@ -821,7 +821,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, host: a1 }
             exp_annotations:
               summary: "Host a1 has 3% of its memory available"
-              runbook_url: docs/runbooks/MemoryLow.md
+              runbook_url: docs/runbooks/hosts.md#memorylow
 
   - name: pool and budget
     interval: 1m
@@ -839,14 +839,14 @@ tests:
           - exp_labels: { severity: warning, name: down }
             exp_annotations:
               summary: "The engine of pool down is unreachable or unusable"
-              runbook_url: docs/runbooks/PoolNotReady.md
+              runbook_url: docs/runbooks/hosts.md#poolnotready
       - eval_time: 5m
         alertname: BudgetExceeded
         exp_alerts:
           - exp_labels: { severity: warning, name: over }
             exp_annotations:
               summary: "Tenant over has used 110% of its monthly budget"
-              runbook_url: docs/runbooks/BudgetExceeded.md
+              runbook_url: docs/runbooks/hosts.md#budgetexceeded
 
   - name: a lost Incus host and overdue disk backups
     interval: 1m
@@ -865,21 +865,21 @@ tests:
           - exp_labels: { severity: critical, name: a, member: node2 }
             exp_annotations:
               summary: "Host node2 of pool a does not respond"
-              runbook_url: docs/runbooks/PoolMemberDown.md
+              runbook_url: docs/runbooks/hosts.md#poolmemberdown
       - eval_time: 5m
         alertname: MachineUnknown
         exp_alerts:
           - exp_labels: { severity: warning, name: a, dujiang_owner: machines/a }
             exp_annotations:
               summary: "The state of machine a is unknown"
-              runbook_url: docs/runbooks/MachineUnknown.md
+              runbook_url: docs/runbooks/hosts.md#machineunknown
       - eval_time: 125m
         alertname: DiskBackupStale
         exp_alerts:
           - exp_labels: { severity: warning, name: a, dujiang_owner: machines/a }
             exp_annotations:
               summary: "The scheduled backup of a is overdue"
-              runbook_url: docs/runbooks/DiskBackupStale.md
+              runbook_url: docs/runbooks/backups.md#diskbackupstale
 
   - name: a record that one server cannot read
     interval: 1m
@@ -896,7 +896,7 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "A record of the control store is unreadable, which suspends most controllers"
-              runbook_url: docs/runbooks/RecordUnreadable.md
+              runbook_url: docs/runbooks/control-plane.md#recordunreadable
 
   - name: retention at risk before and after the first early deletion
     interval: 1m
@@ -913,21 +913,21 @@ tests:
           - exp_labels: { severity: warning, dc: a, process: prometheus }
             exp_annotations:
               summary: "The metrics of prometheus in a have reached 80% of their size limit, at which old metrics are deleted early"
-              runbook_url: docs/runbooks/MetricsRetentionAtRisk.md
+              runbook_url: docs/runbooks/monitoring.md#metricsretentionatrisk
       - eval_time: 22m
         alertname: MetricsRetentionAtRisk
         exp_alerts:
           - exp_labels: { severity: warning, dc: a, process: prometheus }
             exp_annotations:
               summary: "The metrics of prometheus in a have reached 80% of their size limit, at which old metrics are deleted early"
-              runbook_url: docs/runbooks/MetricsRetentionAtRisk.md
+              runbook_url: docs/runbooks/monitoring.md#metricsretentionatrisk
       - eval_time: 14m
         alertname: LogRetentionAtRisk
         exp_alerts:
           - exp_labels: { severity: warning, dc: a, host: a1 }
             exp_annotations:
               summary: "The logs on a1 have reached 80% of their size limit, at which old logs are deleted early"
-              runbook_url: docs/runbooks/LogRetentionAtRisk.md
+              runbook_url: docs/runbooks/monitoring.md#logretentionatrisk
 
   - name: log export that lags, and one whose lines are rejected
     interval: 1m
@@ -942,7 +942,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, host: a1, exporter: loki }
             exp_annotations:
               summary: "The export from a1 to loki is lagging, or its lines are being rejected"
-              runbook_url: docs/runbooks/LogExportFailing.md
+              runbook_url: docs/runbooks/monitoring.md#logexportfailing
       - { eval_time: 23m, alertname: LogExportFailing }
       - eval_time: 32m
         alertname: LogExportFailing
@@ -950,7 +950,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, host: a2, exporter: otlp }
             exp_annotations:
               summary: "The export from a2 to otlp is lagging, or its lines are being rejected"
-              runbook_url: docs/runbooks/LogExportFailing.md
+              runbook_url: docs/runbooks/monitoring.md#logexportfailing
 
   - name: heartbeat without any series
     interval: 1m
@@ -962,4 +962,4 @@ tests:
           - exp_labels: { severity: heartbeat }
             exp_annotations:
               summary: "The alerting pipeline is working"
-              runbook_url: docs/runbooks/Heartbeat.md
+              runbook_url: docs/runbooks/monitoring.md#heartbeat

@@ -25,25 +25,25 @@ tests:
           - exp_labels: { severity: critical, target_region: x }
             exp_annotations:
               summary: "Region x is unreachable from all other regions"
-              runbook_url: docs/runbooks/RegionLoss.md
+              runbook_url: docs/runbooks/regions.md#regionloss
       - eval_time: 90s
         alertname: DataCenterUnreachable
         exp_alerts:
           - exp_labels: { severity: critical, dc: a, target_dc: a, target_region: x }
             exp_annotations:
               summary: "Data center a is unreachable from all other data centers"
-              runbook_url: docs/runbooks/DataCenterUnreachable.md
+              runbook_url: docs/runbooks/regions.md#datacenterunreachable
           - exp_labels: { severity: critical, dc: b, target_dc: b, target_region: x }
             exp_annotations:
               summary: "Data center b is unreachable from all other data centers"
-              runbook_url: docs/runbooks/DataCenterUnreachable.md
+              runbook_url: docs/runbooks/regions.md#datacenterunreachable
       - eval_time: 105s
         alertname: NoLeader
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
-              runbook_url: docs/runbooks/NoLeader.md
+              runbook_url: docs/runbooks/control-plane.md#noleader
 
   - name: lost data center that is a whole region
     interval: 5s
@@ -62,7 +62,7 @@ tests:
           - exp_labels: { severity: critical, dc: c, target_dc: c, target_region: y }
             exp_annotations:
               summary: "Data center c is unreachable from all other data centers"
-              runbook_url: docs/runbooks/DataCenterUnreachable.md
+              runbook_url: docs/runbooks/regions.md#datacenterunreachable
       - { eval_time: 2m, alertname: RegionLoss }
 
   - name: lost hosts with and without the collector
@@ -86,11 +86,11 @@ tests:
           - exp_labels: { severity: critical, dc: a, host: a1 }
             exp_annotations:
               summary: "Host a1 in a does not respond"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
           - exp_labels: { severity: critical, dc: b, host: b3 }
             exp_annotations:
               summary: "Host b3 in b does not respond"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
       - { eval_time: 2m, alertname: DataCenterUnreachable }
 
   - name: the collector of b forges probes of a lost data center
@@ -107,7 +107,7 @@ tests:
           - exp_labels: { severity: critical, dc: c, target_dc: c, target_region: y, disputed: "true" }
             exp_annotations:
               summary: "Data center c fails a probe and sends no metrics, although another data center reports that it responds"
-              runbook_url: docs/runbooks/DataCenterUnreachable.md
+              runbook_url: docs/runbooks/regions.md#datacenterunreachable
       - { eval_time: 5m, alertname: DataCenterUnreachable, exp_alerts: *disputed }
 
   - name: the collector of b forges probes of lost hosts
@@ -133,11 +133,11 @@ tests:
           - exp_labels: { severity: critical, dc: a, host: a1, disputed: "true" }
             exp_annotations:
               summary: "Host a1 in a does not respond, although another collector reports that it does"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
           - exp_labels: { severity: critical, dc: c, host: c3, disputed: "true" }
             exp_annotations:
               summary: "Host c3 in c does not respond, although another collector reports that it does"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
 
   - name: the collector of d forges probes of a lost region
     interval: 5s
@@ -158,7 +158,7 @@ tests:
           - exp_labels: { severity: critical, target_region: x, disputed: "true" }
             exp_annotations:
               summary: "Region x fails a data center's probes and sends no metrics, although another data center reports that it responds"
-              runbook_url: docs/runbooks/RegionLoss.md
+              runbook_url: docs/runbooks/regions.md#regionloss
       - { eval_time: 200s, alertname: RegionLoss, exp_alerts: *disputed_region }
 
   - name: failed probes that are no loss of a region
@@ -195,15 +195,15 @@ tests:
           - exp_labels: { severity: critical, target_dc: b, disputed: "true" }
             exp_annotations:
               summary: "The control store member in b fails a data center's probes, although another data center reports otherwise"
-              runbook_url: docs/runbooks/StoreMemberDown.md
+              runbook_url: docs/runbooks/control-plane.md#storememberdown
           - exp_labels: { severity: critical, target_dc: v, disputed: "true" }
             exp_annotations:
               summary: "The control store member in v fails a data center's probes, although another data center reports otherwise"
-              runbook_url: docs/runbooks/StoreMemberDown.md
+              runbook_url: docs/runbooks/control-plane.md#storememberdown
           - exp_labels: { severity: critical, target_dc: w, disputed: "true" }
             exp_annotations:
               summary: "The control store member in w fails a data center's probes, although another data center reports otherwise"
-              runbook_url: docs/runbooks/StoreMemberDown.md
+              runbook_url: docs/runbooks/control-plane.md#storememberdown
 
   - name: probes that notice a store member's failure and return at different times
     interval: 5s
@@ -218,7 +218,7 @@ tests:
           - exp_labels: { severity: critical, target_dc: w }
             exp_annotations:
               summary: "The control store member in w is down; another failure may lose the quorum"
-              runbook_url: docs/runbooks/StoreMemberDown.md
+              runbook_url: docs/runbooks/control-plane.md#storememberdown
       - { eval_time: 165s, alertname: StoreMemberDown }
       - { eval_time: 180s, alertname: StoreMemberDown }
 
@@ -251,7 +251,7 @@ tests:
           - exp_labels: { severity: critical, dc: a }
             exp_annotations:
               summary: "Data center a responds but sends no metrics, so its faults raise no alerts"
-              runbook_url: docs/runbooks/MetricsMissing.md
+              runbook_url: docs/runbooks/monitoring.md#metricsmissing
 
   - name: outage but not a brief move
     interval: 10s
@@ -276,15 +276,15 @@ tests:
           - exp_labels: { severity: critical, unit: away }
             exp_annotations:
               summary: "Unit away is not serving (failing part: ?)"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              runbook_url: docs/runbooks/units.md#unitnotserving
           - exp_labels: { severity: critical, unit: frozen }
             exp_annotations:
               summary: "Unit frozen is not serving (failing part: gateway@a1)"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              runbook_url: docs/runbooks/units.md#unitnotserving
           - exp_labels: { severity: warning, unit: trial }
             exp_annotations:
               summary: "Unit trial in the zone dev-test is not serving"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              runbook_url: docs/runbooks/units.md#unitnotserving
       - { eval_time: 3m, alertname: UnitDegraded }
       - eval_time: 200s
         alertname: UnitDegraded
@@ -292,7 +292,7 @@ tests:
           - exp_labels: { severity: warning, unit: slow }
             exp_annotations:
               summary: "Unit slow is serving but degraded (failing part: standby@a1)"
-              runbook_url: docs/runbooks/UnitDegraded.md
+              runbook_url: docs/runbooks/units.md#unitdegraded
 
   - name: a planned closure pages nobody, until its operation ends without reopening the unit
     interval: 10s
@@ -313,7 +313,7 @@ tests:
           - exp_labels: { severity: critical, unit: imported }
             exp_annotations:
               summary: "Unit imported is not serving (failing part: ?)"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              runbook_url: docs/runbooks/units.md#unitnotserving
 
   - name: overload but not a burst, and an application without instances
     interval: 10s
@@ -330,14 +330,14 @@ tests:
           - exp_labels: { severity: critical, unit: busy }
             exp_annotations:
               summary: "Unit busy is overloaded, and rejects 18% of its requests"
-              runbook_url: docs/runbooks/UnitOverloaded.md
+              runbook_url: docs/runbooks/units.md#unitoverloaded
       - eval_time: 200s
         alertname: ApplicationNotServing
         exp_alerts:
           - exp_labels: { severity: critical, application: shop }
             exp_annotations:
               summary: "Application shop has no ready instance"
-              runbook_url: docs/runbooks/ApplicationNotServing.md
+              runbook_url: docs/runbooks/applications.md#applicationnotserving
 
   - name: the last verdict of a lost leader
     interval: 10s
@@ -356,7 +356,7 @@ tests:
           - exp_labels: { severity: critical, unit: away }
             exp_annotations:
               summary: "Unit away is not serving (failing part: ?)"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              runbook_url: docs/runbooks/units.md#unitnotserving
       - { eval_time: 2m, alertname: NoLeader }
 
   - name: no leader
@@ -371,7 +371,7 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
-              runbook_url: docs/runbooks/NoLeader.md
+              runbook_url: docs/runbooks/control-plane.md#noleader
 
   - name: witness and gateway down
     interval: 10s
@@ -394,14 +394,14 @@ tests:
           - exp_labels: { severity: critical, target_dc: w }
             exp_annotations:
               summary: "The control store member in w is down; another failure may lose the quorum"
-              runbook_url: docs/runbooks/StoreMemberDown.md
+              runbook_url: docs/runbooks/control-plane.md#storememberdown
       - eval_time: 5m
         alertname: TargetDown
         exp_alerts:
           - exp_labels: { severity: warning, job: gateway, process: gateway, dc: a, host: a1, instance: "127.0.11.1:7201" }
             exp_annotations:
               summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
-              runbook_url: docs/runbooks/TargetDown.md
+              runbook_url: docs/runbooks/hosts.md#targetdown
 
   - name: the last probe from a lost region was of a stopped host
     interval: 5s

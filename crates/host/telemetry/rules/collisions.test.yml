@@ -17,7 +17,7 @@ tests:
           - exp_labels: { severity: critical, dc: a, rule: LogicalReplicationLagging }
             exp_annotations:
               summary: "The rule LogicalReplicationLagging merges series with colliding label hashes, so some faults may raise no alerts"
-              runbook_url: docs/runbooks/RuleEvaluationFailing.md
+              runbook_url: docs/runbooks/monitoring.md#ruleevaluationfailing
 
   - name: a host's series takes the place of another host's series
     interval: 1m
@@ -31,4 +31,4 @@ tests:
           - exp_labels: { severity: critical, dc: a, rule: BackupFailing }
             exp_annotations:
               summary: "The rule BackupFailing merges series with colliding label hashes, so some faults may raise no alerts"
-              runbook_url: docs/runbooks/RuleEvaluationFailing.md
+              runbook_url: docs/runbooks/monitoring.md#ruleevaluationfailing

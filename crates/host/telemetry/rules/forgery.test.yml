@@ -28,35 +28,35 @@ tests:
           - exp_labels: { severity: warning, dc: a, host: a1, job: shop, process: shop, instance: i, dujiang_owner: "1" }
             exp_annotations:
               summary: "shop in a (i) cannot be scraped"
-              runbook_url: docs/runbooks/TargetDown.md
+              runbook_url: docs/runbooks/hosts.md#targetdown
       - eval_time: 5m
         alertname: CertificateExpiring
         exp_alerts:
           - exp_labels: { severity: critical, dc: a, host: a1, identity: gateway }
             exp_annotations:
               summary: "The gateway certificate in a was not renewed and expires in 10m 0s"
-              runbook_url: docs/runbooks/CertificateExpiring.md
+              runbook_url: docs/runbooks/hosts.md#certificateexpiring
       - eval_time: 5m
         alertname: MemoryLow
         exp_alerts:
           - exp_labels: { severity: warning, dc: a, host: a1 }
             exp_annotations:
               summary: "Host a1 has 3% of its memory available"
-              runbook_url: docs/runbooks/MemoryLow.md
+              runbook_url: docs/runbooks/hosts.md#memorylow
       - eval_time: 5m
         alertname: DiskAlmostFull
         exp_alerts:
           - exp_labels: { severity: critical, dc: a, host: a1, mountpoint: / }
             exp_annotations:
               summary: "/ on a1 has 4% free space"
-              runbook_url: docs/runbooks/DiskAlmostFull.md
+              runbook_url: docs/runbooks/hosts.md#diskalmostfull
       - eval_time: 32m
         alertname: DiskFillingUp
         exp_alerts:
           - exp_labels: { severity: warning, dc: a, host: a1, mountpoint: / }
             exp_annotations:
               summary: "/ on a1 is predicted to be full within 24 hours"
-              runbook_url: docs/runbooks/DiskFillingUp.md
+              runbook_url: docs/runbooks/hosts.md#diskfillingup
 
   - name: extra series of Prometheus
     interval: 1m
@@ -72,7 +72,7 @@ tests:
           - exp_labels: { severity: warning, dc: a, remote_name: b }
             exp_annotations:
               summary: "Remote write from a to b is lagging by 20m 0s"
-              runbook_url: docs/runbooks/RemoteWriteFailing.md
+              runbook_url: docs/runbooks/monitoring.md#remotewritefailing
       - { eval_time: 5m, alertname: RuleEvaluationFailing }
 
   - name: the values of a2 do not hide the faults of a1
@@ -102,49 +102,49 @@ tests:
           - exp_labels: { severity: warning, unit: u, dc: a }
             exp_annotations:
               summary: "The replica of unit u in a has damaged files"
-              runbook_url: docs/runbooks/ReplicaDamaged.md
+              runbook_url: docs/runbooks/units.md#replicadamaged
       - eval_time: 2m
         alertname: DatabaseFull
         exp_alerts:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "The database of unit u is full and refuses new data"
-              runbook_url: docs/runbooks/DatabaseFull.md
+              runbook_url: docs/runbooks/databases.md#databasefull
       - eval_time: 2m
         alertname: DatabaseAlmostFull
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "The database of unit u is close to its size limit"
-              runbook_url: docs/runbooks/DatabaseAlmostFull.md
+              runbook_url: docs/runbooks/databases.md#databasealmostfull
       - eval_time: 2m
         alertname: BackupDamaged
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "A backup or a WAL segment of unit u is damaged or missing"
-              runbook_url: docs/runbooks/BackupDamaged.md
+              runbook_url: docs/runbooks/backups.md#backupdamaged
       - eval_time: 5m
         alertname: BackupFailing
         exp_alerts:
           - exp_labels: { severity: warning, unit: u }
             exp_annotations:
               summary: "WAL archiving or the last backup of unit u has failed"
-              runbook_url: docs/runbooks/BackupFailing.md
+              runbook_url: docs/runbooks/backups.md#backupfailing
       - eval_time: 15m
         alertname: RecoveryWindowStale
         exp_alerts:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "The recent commits of unit u cannot be restored from a backup"
-              runbook_url: docs/runbooks/RecoveryWindowStale.md
+              runbook_url: docs/runbooks/backups.md#recoverywindowstale
       - eval_time: 16m
         alertname: BackgroundJobFailing
         exp_alerts:
           - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "A background job of unit u has been failing for 15 minutes"
-              runbook_url: docs/runbooks/BackgroundJobFailing.md
+              runbook_url: docs/runbooks/applications.md#backgroundjobfailing
 
   # The alert needs 12 hours to fire, so this test checks that the alert is pending.
   - name: a recent test restore on a2 does not hide an old test restore on a1
@@ -176,11 +176,11 @@ tests:
           - exp_labels: { severity: critical, dc: a, host: a1, disputed: "true" }
             exp_annotations:
               summary: "Host a1 in a does not respond, although another collector reports that it does"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
           - exp_labels: { severity: critical, dc: a, host: a3, disputed: "true" }
             exp_annotations:
               summary: "Host a3 in a does not respond, although another collector reports that it does"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
 
   - name: a standby collector confirms the loss of a host
     interval: 10s
@@ -195,7 +195,7 @@ tests:
           - exp_labels: { severity: critical, dc: a, host: a1 }
             exp_annotations:
               summary: "Host a1 in a does not respond"
-              runbook_url: docs/runbooks/HostDown.md
+              runbook_url: docs/runbooks/hosts.md#hostdown
 
   - name: the counters of a2 do not dilute the errors of a1
     interval: 1m

@@ -101,7 +101,7 @@ pub(crate) fn checked_rules(dc: &DcId) -> Value {
                 "labels": {"severity": "critical", "dc": dc},
                 "annotations": {
                     "summary": "The rule {{ $labels.rule }} merges series with colliding label hashes, so some faults may raise no alerts",
-                    "runbook_url": "docs/runbooks/RuleEvaluationFailing.md"},
+                    "runbook_url": "docs/runbooks/monitoring.md#ruleevaluationfailing"},
             }));
         }
     }

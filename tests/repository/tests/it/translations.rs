@@ -40,7 +40,6 @@ fn outline(page: &str) -> Vec<Vec<&str>> {
 /// Replaces links to Chinese pages and pictures by links to their English originals.
 fn without_language(page: &str) -> String {
     page.replace(".zh.", ".")
-        .replace("runbooks/zh/", "runbooks/")
 }
 
 #[test]

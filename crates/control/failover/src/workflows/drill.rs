@@ -137,7 +137,7 @@ fn check_region_loss(ctx: &Context, caller: &Caller, params: &Drill) -> ApiResul
     if total > 0 && 2 * remaining <= total {
         return Err(rejected(format!(
             "etcd would lose its quorum: {remaining} of {total} members run outside {region}; \
-             add a witness, or rehearse docs/runbooks/RegionLoss.md"
+             add a witness, or rehearse docs/runbooks/regions.md#regionloss"
         )));
     }
 

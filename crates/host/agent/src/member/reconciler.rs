@@ -43,7 +43,7 @@ const LEARNER_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
     #[error(
-        "no answer from {0}, where the store may have been recovered; see docs/runbooks/NoLeader.md"
+        "no answer from {0}, where the store may have been recovered; see docs/runbooks/control-plane.md#noleader"
     )]
     Unconfirmed(String),
     #[error("its data is missing; run `dujiang store repair {0}`")]
@@ -58,7 +58,7 @@ enum Obstacle {
     CatchingUp,
     #[error("it reaches no quorum")]
     NoQuorum,
-    #[error("etcd has exited; see docs/runbooks/StoreMemberDown.md")]
+    #[error("etcd has exited; see docs/runbooks/control-plane.md#storememberdown")]
     Exited,
     #[error("it has no certificate yet")]
     Identity(#[from] dujiang_pki::Error),

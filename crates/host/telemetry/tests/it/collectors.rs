@@ -65,7 +65,7 @@ async fn replicates_metrics_and_alerts_on_outage() {
     assert_eq!(notification["labels"]["target_dc"], "b");
     assert_eq!(
         notification["annotations"]["runbook_url"],
-        "docs/runbooks/DataCenterUnreachable.md"
+        "docs/runbooks/regions.md#datacenterunreachable"
     );
 
     // The lost data center's last samples expire long before Prometheus' default of five minutes.

@@ -71,7 +71,7 @@ async fn delivers_with_credentials_and_template_and_retries() {
     assert_eq!(headers["authorization"], "Bearer planted");
     assert_eq!(
         body["text"]["content"],
-        "[firing] Heartbeat: The alerting pipeline is working\ndocs/runbooks/Heartbeat.md"
+        "[firing] Heartbeat: The alerting pipeline is working\ndocs/runbooks/monitoring.md#heartbeat"
     );
 
     let config = fs::read_to_string(fixture.dir(0).join("telemetry/alertmanager.yml")).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of the bundled alerting rules and their runbook links.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -93,13 +93,15 @@ fn every_alert_has_severity_and_runbook() {
             "{name}"
         );
 
+        let name = name.as_str().unwrap();
         let runbook = alert["annotations"]["runbook_url"].as_str().unwrap();
+        let (page, anchor) = runbook.split_once('#').unwrap();
+        assert_eq!(anchor, name.to_lowercase());
+
+        let text = std::fs::read_to_string(crate_dir().join("../../..").join(page)).unwrap();
         assert!(
-            crate_dir()
-                .join("../../..")
-                .join(Path::new(runbook))
-                .is_file(),
-            "{name}: there is no {runbook}"
+            text.contains(&format!("\n## {name}\n")),
+            "{page} has no heading {name}"
         );
     }
 }

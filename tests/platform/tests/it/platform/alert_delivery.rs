@@ -93,8 +93,8 @@ async fn lost_hosts_and_a_lost_region_reach_the_webhook() {
     platform.kill("chengdu-1a");
     platform.kill("guiyang-1b");
     let expected = [
-        "Host chengdu-1a in chengdu-1 does not respond docs/runbooks/HostDown.md",
-        "Host guiyang-1b in guiyang-1 does not respond docs/runbooks/HostDown.md",
+        "Host chengdu-1a in chengdu-1 does not respond docs/runbooks/hosts.md#hostdown",
+        "Host guiyang-1b in guiyang-1 does not respond docs/runbooks/hosts.md#hostdown",
     ];
     pager.expect(fault, &expected, "is unreachable").await;
 
@@ -108,8 +108,8 @@ async fn lost_hosts_and_a_lost_region_reach_the_webhook() {
         platform.kill(host);
     }
     let expected = [
-        "Region chengdu is unreachable from all other regions docs/runbooks/RegionLoss.md",
-        "docs/runbooks/NoLeader.md",
+        "Region chengdu is unreachable from all other regions docs/runbooks/regions.md#regionloss",
+        "docs/runbooks/control-plane.md#noleader",
     ];
     pager
         .expect(fault, &expected, "Data center chengdu-2")

@@ -27,7 +27,7 @@ use super::support::{
     until_acknowledged,
 };
 
-const RUNBOOK: &str = "runbooks/RegionLoss";
+const RUNBOOK: &str = "runbooks/regions";
 
 /// The identity of a second operator.
 async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {

@@ -280,7 +280,7 @@ async fn repairs_member_without_data() {
         operators.until_member(number, MemberState::Voting).await;
     }
     operators
-        .follow("runbooks/StoreMemberDown", "Repair a member")
+        .follow("runbooks/control-plane", "Repair a member")
         .await;
     cluster.wait_healthy().await.unwrap();
 
@@ -289,7 +289,7 @@ async fn repairs_member_without_data() {
     set_region_power(&cluster, true);
     operators.until_member(0, MemberState::Fenced).await;
     operators
-        .follow("runbooks/NoLeader", "Start without a control host")
+        .follow("runbooks/control-plane", "Start without a control host")
         .await;
     operators.until_member(1, MemberState::Voting).await;
 }
@@ -321,7 +321,7 @@ async fn restore_takes_effect_on_every_member() {
     let local_certificate = || std::fs::read(cluster.data().join("operator.pem")).unwrap();
     let earlier = local_certificate();
     let restored = operators
-        .follow("runbooks/StoreRestore", "Restore a backup")
+        .follow("runbooks/control-plane", "Restore a backup")
         .await;
     assert!(restored.contains("these accounts are locked"), "{restored}");
 
