@@ -56,7 +56,7 @@ class Cli:
             if mobile is None or mobile["spec"].get("suspended"):
                 raise RuntimeError(
                     f"the mobile service is not running. `dujiang get operations --scope {MOBILE_SCOPE}` shows whether its rollout "
-                    "has failed. To deploy the service again, stop the platform and run `make up`."
+                    "has failed. To deploy the service again, stop the platform and start it again."
                 )
 
             for condition in mobile.get("status", {}).get("conditions", []):

@@ -1,18 +1,22 @@
-//! Creates the console's output directory, so that the server also builds without npm.
+//! Builds the web console, which the server embeds, if `make` has not built the console. `cargo install` needs that.
+
+use std::path::Path;
+use std::process::Command;
+
+const REPOSITORY: &str = "../../..";
 
 fn main() {
-    let console = std::path::Path::new("../../../console/dist");
+    let repository = Path::new(REPOSITORY);
+    let console = repository.join("console/dist");
     println!("cargo::rerun-if-changed={}", console.display());
-    if let Err(error) = std::fs::create_dir_all(console) {
-        println!(
-            "cargo::warning=cannot create {}: {error}",
-            console.display()
-        );
+    if console.join("index.html").exists() {
+        return;
     }
 
-    if !console.join("index.html").exists() {
+    let built = Command::new(repository.join("scripts/build-console")).status();
+    if !built.is_ok_and(|status| status.success()) {
         println!(
-            "cargo::warning=building without the web console; `make build` and `make test` include it"
+            "cargo::error=cannot build the web console, which needs Node.js and npm; run `apt-get install nodejs npm`"
         );
     }
 }

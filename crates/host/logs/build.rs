@@ -16,8 +16,6 @@ fn main() {
     };
     let library = String::from_utf8_lossy(&output.stdout);
     if !Path::new(library.trim()).is_absolute() && std::env::var_os("SQLITE3_LIB_DIR").is_none() {
-        println!(
-            "cargo::error=libsqlite3 was not found; run `make build`, which installs missing packages"
-        );
+        println!("cargo::error=libsqlite3 was not found; run `apt-get install libsqlite3-dev`");
     }
 }

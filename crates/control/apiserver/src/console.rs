@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use dujiang_control_core::error::ApiError;
 use dujiang_types::Code;
 use rust_embed::Embed;
@@ -23,8 +23,6 @@ const INDEX: &str = "index.html";
 const HASHED: &str = "assets/";
 /// The file name suffix of the console's static files that are already compressed with gzip.
 const GZIP_SUFFIX: &str = ".gz";
-const NOT_BUILT: &str = "<!doctype html><title>Dujiang</title><h1>Dujiang</h1><p>The console is not part of this \
-    build: <code>make build</code> builds it. The API is served under <code>/v1/</code>.</p>";
 
 /// Security headers: same-origin content only, no inline scripts or styles, no framing.
 const HEADERS: [(HeaderName, HeaderValue); 6] = [
@@ -167,7 +165,7 @@ fn file(method: &Method, path: &str, headers: &HeaderMap) -> Response {
         }
         None => match Console::get(INDEX) {
             Some(page) => (INDEX, page),
-            None => return (StatusCode::OK, Html(NOT_BUILT)).into_response(),
+            None => return StatusCode::NOT_FOUND.into_response(),
         },
     };
 

@@ -30,7 +30,7 @@ use crate::commands::{
 
 const AFTER_HELP: &str = "\
 Examples:
-  dujiang up -f examples/two-regions.yaml --detach
+  dujiang up --detach
   dujiang status
   dujiang move unit-1 --to chengdu-2
   dujiang down

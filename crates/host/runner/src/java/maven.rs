@@ -14,7 +14,7 @@ use crate::error::JavaError;
 const TIMEOUT_S: u64 = 1_800;
 const QUOTED_LINES: usize = 4;
 const SCRIPT: &str = r#"
-command -v mvn >/dev/null || { echo "the host has no Maven; an operator must run scripts/install-deps java"; exit 1; }
+command -v mvn >/dev/null || { echo "the host has no Maven; an operator must run apt-get install maven"; exit 1; }
 exec bash -o pipefail -c 'mvn "$@" 2>&1 | tee "$TMPDIR/maven.log"' mvn"#;
 
 /// The step that builds the modules of all `applications` in `dir`. `None` without a `pom.xml`, and if each Java application

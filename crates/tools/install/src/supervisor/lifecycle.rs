@@ -327,8 +327,7 @@ fn read_manifest(options: &Options) -> Result<Manifest, Failure> {
         }
         None => {
             let message = format!("there is no platform in {} yet", options.data.display());
-            return Err(Failure::usage(message)
-                .hint("pass a manifest, for example -f examples/two-regions.yaml"));
+            return Err(Failure::usage(message).hint("name the platform's manifest with -f"));
         }
     };
 

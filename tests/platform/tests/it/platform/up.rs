@@ -73,7 +73,7 @@ async fn up_reports_preflight_errors() {
     let path = manifest.to_string_lossy().into_owned();
     let up = ["up", "--detach", "-f", &path];
 
-    let output_text = expect(&cluster, 2, &["up", "--detach"]).await;
+    let output_text = expect(&cluster, 2, &["up", "--detach", "--secret", "root.json"]).await;
     assert!(
         output_text.contains("there is no platform in"),
         "{output_text}"

@@ -193,6 +193,13 @@ pub(super) async fn remove(data: &DataDir) -> Result<(), Failure> {
     data.remove(RECORD_FILE)
 }
 
+/// The program of the demonstration that the last start in `data` has run, if any.
+pub(super) fn last_program(data: &DataDir) -> Result<Option<PathBuf>, Failure> {
+    Ok(data
+        .read::<Record>(RECORD_FILE)?
+        .map(|record| record.program))
+}
+
 fn launch(program: &Path) -> Result<Hook, Failure> {
     Hook::start_program("demonstration", program, RESPONSE_TIMEOUT)
 }

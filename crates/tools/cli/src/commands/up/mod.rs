@@ -1,7 +1,9 @@
 //! `dujiang up`: runs the local platform's supervisor in the foreground or as a background process.
 
 mod demonstration;
+mod example;
 mod report;
+mod requirements;
 mod schema;
 mod verdict;
 
@@ -25,11 +27,12 @@ use dujiang_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::demonstration::Demonstration;
+use self::example::Example;
 use self::report::{Message, Output, Summary, Terminal};
 use super::apply;
 
 /// Start a complete platform on this machine
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Runs `init`, and `join` for one host per data center.
 Waits until every unit and application serves, runs the smoke tests, prints a summary, and then reports
@@ -39,12 +42,14 @@ same data, also after a crash.
 Only the fields that changed in the manifest since the last `up` are applied, and each is printed.
 Changes made with `dujiang apply` or in the console are preserved.
 
+The first `up` without a manifest starts the example: a bank in three data centers, its mobile bank,
+and made-up customers. The example's files are in the directory `example` of the data directory.
+
 Examples:
-  dujiang up -f examples/two-regions.yaml
-  dujiang up -f examples/two-regions.yaml --ha --detach
-  dujiang up                                 resumes with the last manifest")]
+  dujiang up                                 starts the example, or resumes with the last manifest
+  dujiang up -f platform.yaml --ha --detach")]
 pub struct Args {
-    /// The manifest [default: the one applied last]
+    /// The manifest [default: the one applied last, or the example]
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     manifest: Option<PathBuf>,
     /// Run a control server and an etcd member in each data center; later runs remember this
@@ -59,6 +64,9 @@ pub struct Args {
     /// Run this program beside the platform to fill it with made-up data and traffic; refused in production
     #[arg(long, value_name = "PROGRAM")]
     demo: Option<PathBuf>,
+    /// Start the example without made-up data and traffic; later runs remember this
+    #[arg(long, conflicts_with = "demo")]
+    no_demo: bool,
     /// The file `keys/root.json` of an earlier platform, whose backups this one can then restore
     #[arg(long, value_name = "FILE")]
     secret: Option<PathBuf>,
@@ -73,6 +81,7 @@ pub struct Args {
 /// Starts a complete platform on this machine, in the foreground or with `--detach` in the background. If the platform
 /// is already running, prints its status.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let args = &with_example(args.clone(), context.data())?;
     let options = Options {
         manifest: args.manifest.clone(),
         data: context.data().to_owned(),
@@ -111,6 +120,30 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 
     Ok(())
+}
+
+/// Adds the example's files to the arguments of an `up` that names no manifest, if that `up` starts the example.
+fn with_example(mut args: Args, data: &Path) -> Result<Args, Failure> {
+    // The background process of --detach gets complete arguments. A platform with --secret is meant for a restore.
+    if args.manifest.is_some() || args.supervise || args.secret.is_some() {
+        return Ok(args);
+    }
+    let Some(example) = Example::prepare(data, args.ha)? else {
+        return Ok(args);
+    };
+
+    if example.manifest.is_some() {
+        eprintln!(
+            "there is no platform in {} yet; starting the example",
+            data.display()
+        );
+    }
+    args.manifest = example.manifest;
+    args.deploy.insert(0, example.mobile_bank);
+    if !args.no_demo {
+        args.demo.get_or_insert(example.demonstration);
+    }
+    Ok(args)
 }
 
 /// Runs the local platform until a signal arrives, then stops the platform and returns true. Returns false, without
