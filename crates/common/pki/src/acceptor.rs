@@ -20,6 +20,8 @@ use crate::tls::{self, HostKeyCheck};
 
 /// The time limit of a TLS handshake, so that a stalled client cannot occupy a connection slot.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often an open connection's peer is compared with the revoked holders.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The authenticated peer of a TLS connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,5 +131,22 @@ impl Acceptor {
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.tls.accept(stream)).await??;
         let peer = Peer::from_chain(stream.get_ref().1.peer_certificates())?;
         Ok((stream, peer))
+    }
+
+    /// Returns a future that resolves when `peer` is revoked, so that a server can close the peer's open connection. The
+    /// future never resolves for a process of the server's own host.
+    pub fn revocation_of(&self, peer: &Peer) -> impl Future<Output = ()> + Send + use<> {
+        let identity = self.identity.clone();
+        let name = peer.name.clone();
+        let issued_at = peer.issued_at;
+
+        async move {
+            if name.host() == identity.name().host() {
+                return std::future::pending().await;
+            }
+            while !identity.refuses(&name, issued_at) {
+                tokio::time::sleep(REVOCATION_CHECK_INTERVAL).await;
+            }
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::{fmt, fs};
 
 use dujiang_service::files;
 use dujiang_service::text_file;
+use dujiang_types::keys::RevokedHolders;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -17,9 +18,11 @@ use crate::error::Error;
 use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 use crate::spiffe::SpiffeId;
 
-/// The size limit of a bundle file. A bundle has about 2 KB, plus 40 bytes for each removed host in its revocation
-/// list.
-const BYTES_MAX: u64 = 1 << 20;
+/// The size limit of a bundle file. A bundle has about 2 KB, plus about 50 bytes for each removed host and for each user
+/// whose access has ended.
+const BYTES_MAX: u64 = 8 << 20;
+/// The start of the line that lists the [`RevokedHolders`] as JSON. Engines ignore text between PEM blocks (RFC 7468).
+const REVOKED_PREFIX: &str = "Revoked: ";
 
 /// A certificate, its CA certificate and its private key, in PEM.
 #[derive(Clone)]
@@ -31,6 +34,7 @@ pub struct Bundle {
     /// The certificate revocation lists in PEM, against which a database checks its clients. Empty unless the bundle
     /// belongs to a database.
     revocation_list: String,
+    revoked_holders: RevokedHolders,
 }
 
 impl fmt::Debug for Bundle {
@@ -108,6 +112,7 @@ impl Bundle {
             ca_certificate,
             key,
             revocation_list: String::new(),
+            revoked_holders: RevokedHolders::default(),
         }
     }
 
@@ -126,6 +131,20 @@ impl Bundle {
         &self.revocation_list
     }
 
+    /// Returns this bundle with other hosts and operators to refuse.
+    #[must_use]
+    pub fn with_revoked_holders(self, revoked_holders: RevokedHolders) -> Self {
+        Self {
+            revoked_holders,
+            ..self
+        }
+    }
+
+    /// The hosts and operators that a process with this bundle refuses as TLS peers.
+    pub fn revoked_holders(&self) -> &RevokedHolders {
+        &self.revoked_holders
+    }
+
     /// Builds a bundle from the private key of a signing request and the certificates that the CA returned for it.
     /// Fails if the certificate is for another key.
     pub fn from_response(
@@ -138,11 +157,18 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// The bundle as one PEM text: the certificate, the CA certificate, the private key and the revocation list. The
+    /// The bundle as one PEM text: the certificate, the CA certificate, the private key and the revocations. The
     /// result is a secret.
     pub fn to_pem(&self) -> String {
+        let revoked = if self.revoked_holders == RevokedHolders::default() {
+            String::new()
+        } else {
+            let holders = serde_json::json!(self.revoked_holders);
+            format!("{REVOKED_PREFIX}{holders}\n")
+        };
+
         format!(
-            "{}{}{}{}",
+            "{revoked}{}{}{}{}",
             self.certificate, self.ca_certificate, self.key, self.revocation_list
         )
     }
@@ -202,16 +228,23 @@ impl Bundle {
         let ca_certificates = certificates.split_off(1);
         certificates.extend(pem::blocks(text, CROSS_CERTIFICATE));
         let key = pem::blocks(text, "PRIVATE KEY").into_iter().next();
+        let revoked_holders = text
+            .lines()
+            .find_map(|line| line.strip_prefix(REVOKED_PREFIX))
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(|error| Error::Invalid(format!("the revocations cannot be read: {error}")))?;
 
         Ok(Self {
             certificate: certificates.concat(),
             ca_certificate: ca_certificates.concat(),
             key: key.ok_or_else(|| missing("PRIVATE KEY"))?,
             revocation_list: pem::blocks(text, "X509 CRL").concat(),
+            revoked_holders: revoked_holders.unwrap_or_default(),
         })
     }
 
-    /// Reads a bundle from a PEM file of at most 1 MiB.
+    /// Reads a bundle from a PEM file of at most 8 MiB.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let file = |source| Error::File {
             operation: "read",
@@ -223,7 +256,7 @@ impl Bundle {
             reason,
         };
         if fs::metadata(path).map_err(file)?.len() > BYTES_MAX {
-            return Err(unusable("the file is larger than 1 MiB".to_owned()));
+            return Err(unusable("the file is larger than 8 MiB".to_owned()));
         }
 
         let text = text_file::read(path).map_err(file)?;

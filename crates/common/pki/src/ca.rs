@@ -31,7 +31,7 @@ use crate::spiffe::{Role, SpiffeId, application_dns_name};
 /// Default certificate lifetime. Renewal at the halfway point tolerates a control plane outage of 12 hours.
 pub const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long the certificate of a new CA version is valid: ten years.
-const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+pub(crate) const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// How long before its real issue time a certificate becomes valid. The two hours tolerate clocks that are an hour off
 /// in either direction.
 const BACKDATED: Duration = Duration::from_secs(2 * 60 * 60);
@@ -359,7 +359,10 @@ impl CertificateAuthority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        let of_host = if matches!(name.role(), Role::Postgres | Role::Application) {
+        let of_host = if matches!(
+            name.role(),
+            Role::Postgres | Role::Application | Role::Store
+        ) {
             name.host()
                 .map(|host| revocation::serial_number_of(host.as_str()))
         } else {
@@ -382,7 +385,7 @@ impl CertificateAuthority {
     }
 }
 
-fn validity(lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
+pub(crate) fn validity(lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
     let now = SystemTime::now();
     (
         OffsetDateTime::from(now - BACKDATED),

@@ -1,15 +1,25 @@
-//! TLS files and flags for etcd and etcdctl. etcd rereads its certificate and key for every handshake.
+//! TLS files and flags for etcd and etcdctl. etcd rereads its certificate, its key and its revocation list for every
+//! handshake.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dujiang_service::files;
+use dujiang_types::HostId;
+use rcgen::{Issuer, KeyPair};
+
 use crate::bundle::{Bundle, write_secret};
+use crate::ca::{CA_LIFETIME, ca_params, validity};
 use crate::error::Error;
 use crate::pem::{self, CERTIFICATE};
+use crate::revocation;
 use crate::spiffe::STORE_COMMON_NAME;
 
-/// The paths of the TLS files that etcd or etcdctl needs: a certificate bundle issued by the store CA, and a separate
-/// file with the CA certificate.
+/// The extension of the file next to the bundle that has the revocation list, in DER.
+const REVOCATIONS: &str = "crl";
+
+/// The paths of the TLS files that etcd or etcdctl needs: a certificate bundle issued by the store CA, and separate
+/// files with the CA certificate and with the revocation list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdFiles {
     identity: PathBuf,
@@ -22,7 +32,8 @@ pub struct EtcdFiles {
 pub enum LoadedTrust {
     /// The running etcd member trusts exactly the CAs that its certificate bundle now lists, so it needs no restart.
     Current,
-    /// etcd trusts the active CA version, but lacks a pending version or still trusts a retired version.
+    /// etcd trusts the active CA version, but lacks a pending version or still trusts a retired version, or was
+    /// started without a revocation list.
     Outdated,
     /// The running etcd member does not trust the active version of the store CA, so it rejects newly issued
     /// certificates until it restarts.
@@ -39,7 +50,10 @@ impl EtcdFiles {
 
         Some(if !loaded.contains(wanted.first()?) {
             LoadedTrust::Obsolete
-        } else if loaded.len() == wanted.len() && wanted.iter().all(|ca| loaded.contains(ca)) {
+        } else if loaded.len() == wanted.len()
+            && wanted.iter().all(|ca| loaded.contains(ca))
+            && identity.with_extension(REVOCATIONS).exists()
+        {
             LoadedTrust::Current
         } else {
             LoadedTrust::Outdated
@@ -56,6 +70,7 @@ impl EtcdFiles {
         if fs::read_to_string(&ca).ok().as_deref() != Some(bundle.ca_certificate()) {
             write_secret(&ca, bundle.ca_certificate())?;
         }
+        write_revocations(identity, &bundle)?;
 
         Ok(Self {
             identity: identity.to_owned(),
@@ -63,13 +78,26 @@ impl EtcdFiles {
         })
     }
 
-    /// The TLS flags of an etcd member. A client needs any certificate of the store CA. A peer needs a certificate with
+    /// Makes a running etcd member refuse the removed hosts that the bundle at `identity` lists now. Does nothing if
+    /// [`Self::of`] has written no revocation list for that member.
+    pub fn update_revocations(identity: &Path) -> Result<(), Error> {
+        if identity.with_extension(REVOCATIONS).exists() {
+            write_revocations(identity, &Bundle::read(identity)?)?;
+        }
+        Ok(())
+    }
+
+    /// The TLS flags of an etcd member. A client needs a certificate of the store CA that is not revoked. A peer needs a certificate with
     /// the common name of the members. A peer's source address is not verified, because a host may have addresses that
     /// its certificate does not list.
     pub fn member_options(&self) -> Vec<String> {
         let identity = self.identity.display();
         let ca = self.ca.display();
+        let revocations = self.identity.with_extension(REVOCATIONS);
+        let revocations = revocations.display();
         vec![
+            format!("--client-crl-file={revocations}"),
+            format!("--peer-crl-file={revocations}"),
             format!("--cert-file={identity}"),
             format!("--key-file={identity}"),
             format!("--trusted-ca-file={ca}"),
@@ -93,4 +121,30 @@ impl EtcdFiles {
             format!("--cacert={ca}"),
         ]
     }
+}
+
+/// Writes the list of the removed hosts in `bundle` next to the file `identity`, unless the list there is current.
+///
+/// etcd trusts the file, and verifies no signature. A key that is used only here signs the list, so that a member can start
+/// without a control server.
+fn write_revocations(identity: &Path, bundle: &Bundle) -> Result<(), Error> {
+    let path = identity.with_extension(REVOCATIONS);
+    let hosts: Vec<HostId> = bundle.revoked_holders().hosts.iter().cloned().collect();
+
+    let wanted = hosts
+        .iter()
+        .map(|host| revocation::serial_number_of(host.as_str()).to_string());
+    let written = fs::read(&path)
+        .ok()
+        .and_then(|list| revocation::serial_numbers_in(&list));
+    if written == Some(wanted.collect()) {
+        return Ok(());
+    }
+
+    let issuer = Issuer::new(
+        ca_params(bundle.name()?.platform(), "revocations"),
+        KeyPair::generate()?,
+    );
+    let list = revocation::list_of(&hosts, &[], validity(CA_LIFETIME)).signed_by(&issuer)?;
+    files::write_durably(&path, list.der(), files::MODE_SECRET).map_err(Error::file("write", &path))
 }

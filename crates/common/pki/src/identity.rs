@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
-use dujiang_types::keys::KeyName;
+use dujiang_types::keys::{KeyName, RevokedHolders};
 use rustls::RootCertStore;
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::server::danger::ClientCertVerifier;
@@ -19,6 +19,7 @@ use crate::ca::{CertificateAuthority, renew_at};
 use crate::crypto::{Fingerprint, provider};
 use crate::error::Error;
 use crate::key_store::KeyStore;
+use crate::revocation;
 use crate::spiffe::SpiffeId;
 
 /// The minimum time between two routine checks of whether a process's TLS certificate must be reloaded or renewed.
@@ -55,6 +56,7 @@ struct State {
     checked_at: Instant,
     /// The trusted CAs in PEM.
     ca_certificate: String,
+    revoked: RevokedHolders,
     client_verifier: Arc<dyn ClientCertVerifier>,
     server_verifier: Arc<WebPkiServerVerifier>,
 }
@@ -73,6 +75,7 @@ impl State {
             version,
             checked_at: Instant::now(),
             ca_certificate: bundle.ca_certificate().to_owned(),
+            revoked: bundle.revoked_holders().clone(),
             client_verifier: WebPkiClientVerifier::builder_with_provider(
                 Arc::clone(&roots),
                 provider(),
@@ -165,6 +168,17 @@ impl Identity {
         while keys.authority(*ca).trusts(issuer) && changes.changed().await.is_ok() {}
     }
 
+    /// Makes a process that issues its own certificate refuse `revoked` as TLS peers. Any other process reads the revoked
+    /// holders from its bundle.
+    pub fn refuse(&self, revoked: RevokedHolders) {
+        lock(&self.0.state).revoked = revoked;
+    }
+
+    /// Whether this process refuses the certificate that was issued to `name` at `issued_at`.
+    pub(crate) fn refuses(&self, name: &SpiffeId, issued_at: SystemTime) -> bool {
+        revocation::covers(&self.0.current().revoked, name, issued_at)
+    }
+
     pub(crate) fn client_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::clone(&self.0.current().client_verifier)
     }
@@ -227,6 +241,10 @@ impl Inner {
             Source::Static => return Ok(()),
         };
 
+        let bundle = match self.source {
+            Source::File(_) => bundle,
+            _ => bundle.with_revoked_holders(state.revoked.clone()),
+        };
         let info = bundle.info()?;
         if info.name != self.name {
             return Err(Error::Invalid(format!(

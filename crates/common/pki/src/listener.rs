@@ -48,7 +48,7 @@ impl TlsListener {
     }
 
     /// Makes the listener close each connection gracefully when the client's certificate expires, or when the CA
-    /// version that issued it is retired. Otherwise a certificate is checked only at the handshake.
+    /// version that issued it is retired. Otherwise a connection is closed only when its client is revoked.
     #[must_use]
     pub fn close_on_expiry(self) -> Self {
         Self {
@@ -91,7 +91,9 @@ impl Listener for TlsListener {
                 Mode::Mutual(acceptor) => {
                     let (stream, peer) = acceptor.accept(connection.stream).await?;
                     connection.stream = Box::new(stream);
-                    if close_on_expiry && peer.name.role() != Role::HostKey {
+                    if !close_on_expiry {
+                        connection.revocation = Box::pin(acceptor.revocation_of(&peer));
+                    } else if peer.name.role() != Role::HostKey {
                         connection.max_age = Some(peer.remaining());
                         connection.revocation =
                             Box::pin(acceptor.identity.retirement_of(peer.issuer));

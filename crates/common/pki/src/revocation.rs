@@ -1,13 +1,33 @@
-//! Certificate revocation lists (RFC 5280, section 5) for PostgreSQL.
+//! The revocation of certificates: by name in the platform's own processes, and by a list (RFC 5280, section 5) in engines.
 //!
-//! The platform's own processes reject a removed host by the name in its certificate. PostgreSQL can reject only by
-//! serial number. The certificates of a host's databases and applications therefore share one serial number, which is
-//! derived from the host's name. The database certificates of one user share a serial number in the same way.
+//! PostgreSQL and etcd can reject only by serial number. The certificates of a host's databases, applications and etcd
+//! member therefore share one serial number, which is derived from the host's name. The database certificates of one user
+//! share a serial number in the same way.
+
+use std::time::SystemTime;
 
 use dujiang_types::HostId;
+use dujiang_types::keys::RevokedHolders;
+use jiff::Timestamp;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use ring::digest::{SHA256, digest};
 use time::OffsetDateTime;
+
+use crate::spiffe::{Role, SpiffeId};
+
+/// Whether `revoked` covers the certificate that was issued to `name` at `issued_at`.
+pub(crate) fn covers(revoked: &RevokedHolders, name: &SpiffeId, issued_at: SystemTime) -> bool {
+    match name.role() {
+        // A control server is named after its data center, and issues its own certificate. Only a rotation of the CA stops
+        // the server of a removed host.
+        Role::Control => false,
+        Role::Operator => name
+            .subject()
+            .and_then(|user| revoked.operators.get(user))
+            .is_some_and(|end| Timestamp::try_from(issued_at).is_ok_and(|issued| issued < *end)),
+        _ => name.host().is_some_and(|host| revoked.hosts.contains(host)),
+    }
+}
 
 /// Derives the serial number that all revocable certificates of `owner`, a host or a user, share, so that one entry of
 /// a revocation list revokes them all. It is 62 bits of the name's SHA-256.
@@ -50,11 +70,12 @@ pub fn revoked_serial_numbers(list: &str) -> Vec<String> {
     let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(list.as_bytes()) else {
         return Vec::new();
     };
-    let Ok((_, list)) = x509_parser::parse_x509_crl(&pem.contents) else {
-        return Vec::new();
-    };
+    serial_numbers_in(&pem.contents).unwrap_or_default()
+}
 
-    list.iter_revoked_certificates()
-        .map(|entry| entry.serial().to_string())
-        .collect()
+/// The serial numbers in a DER list, in decimal. `None` if the list is invalid.
+pub(crate) fn serial_numbers_in(list: &[u8]) -> Option<Vec<String>> {
+    let (_, list) = x509_parser::parse_x509_crl(list).ok()?;
+    let entries = list.iter_revoked_certificates();
+    Some(entries.map(|entry| entry.serial().to_string()).collect())
 }

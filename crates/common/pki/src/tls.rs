@@ -13,6 +13,7 @@ use rustls::{
 
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
+use crate::ca::issued_at;
 use crate::crypto::{Fingerprint, VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
@@ -33,12 +34,14 @@ pub(crate) fn server(
     host_keys: Option<Arc<dyn HostKeyCheck>>,
 ) -> Result<ServerConfig, Error> {
     let verifier = Arc::new(ClientVerifier {
-        host_keys,
         identity: identity.clone(),
         peer_check: PeerCheck {
-            own: identity.name().clone(),
+            own: identity.clone(),
             allowed,
+            // The control API looks its caller up at each request, and tells a revoked caller the reason.
+            refuses_revoked: host_keys.is_none(),
         },
+        host_keys,
     });
 
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -78,8 +81,9 @@ fn client_with(
     let verifier = Arc::new(ServerVerifier {
         identity: identity.clone(),
         peer_check: PeerCheck {
-            own: identity.name().clone(),
+            own: identity.clone(),
             allowed,
+            refuses_revoked: true,
         },
     });
 
@@ -92,18 +96,24 @@ fn client_with(
     Ok(config)
 }
 
-/// Checks a certificate's SPIFFE ID against the allowed peers.
+/// Checks a certificate's SPIFFE ID against the allowed peers and the revoked holders.
 #[derive(Debug)]
 struct PeerCheck {
-    own: SpiffeId,
+    own: Identity,
     allowed: AllowedPeers,
+    refuses_revoked: bool,
 }
 
 impl PeerCheck {
     fn verify(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let bad = rustls::Error::InvalidCertificate(CertificateError::BadEncoding);
         let info = CertificateInfo::parse(certificate).map_err(|_| bad)?;
-        match self.allowed.rejection(&self.own, &info.name) {
+        if self.refuses_revoked && self.own.refuses(&info.name, issued_at(info.not_before)) {
+            tracing::warn!(peer = %info.name, "TLS peer rejected: its certificate is revoked");
+            return Err(CertificateError::Revoked.into());
+        }
+
+        match self.allowed.rejection(self.own.name(), &info.name) {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(reason, "TLS peer rejected");

@@ -13,6 +13,7 @@ use dujiang_pki::{
     IssuancePolicy, KeyName, KeyStore, Peer, Role, RootKeys, SigningRequest,
 };
 use dujiang_types::PlatformId;
+use dujiang_types::keys::RevokedHolders;
 use jiff::Timestamp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -62,6 +63,60 @@ async fn authenticates_both_peers() {
     assert_eq!(peer.unwrap().name.to_string(), "spiffe://test/dc/a/gateway");
 
     result.unwrap();
+}
+
+/// The host `a2` is removed, `li` is disabled, and `wang` was reset long ago.
+fn revoked_holders() -> RevokedHolders {
+    let ends = [("li", Timestamp::MAX), ("wang", Timestamp::UNIX_EPOCH)];
+    RevokedHolders {
+        hosts: ["a2".parse().unwrap()].into(),
+        operators: ends.map(|(name, end)| (name.to_owned(), end)).into(),
+    }
+}
+
+#[tokio::test]
+async fn refuses_revoked_holders_as_clients_and_as_servers() {
+    let ca = TestCa::default();
+    let bundle = ca
+        .bundle("dc/a/telemetry")
+        .with_revoked_holders(revoked_holders());
+    let own = Identity::from_bundle(&Bundle::from_pem(&bundle.to_pem()).unwrap()).unwrap();
+
+    for (path, is_accepted) in [
+        ("dc/a/host/a2/telemetry", false),
+        ("dc/a/host/a2/agent", false),
+        ("dc/a/host/a2/application/shop", false),
+        ("dc/a/host/a3/telemetry", true),
+        ("operator/li", false),
+        ("operator/wang", true),
+        ("operator/zhang", true),
+    ] {
+        let other = ca.identity(path);
+        for (server, client) in [(&own, &other), (&other, &own)] {
+            let (peer, result) = handshake(
+                acceptor(server, Role::ALL),
+                connector(client, Role::ALL),
+                LOCALHOST,
+            )
+            .await;
+            assert_eq!([peer.is_ok(), result.is_ok()], [is_accepted; 2], "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn notices_the_revocation_of_a_connected_peer() {
+    let ca = TestCa::default();
+    let own = ca.identity("dc/a/telemetry");
+    let server = acceptor(&own, Role::ALL);
+    let client = connector(&ca.identity("dc/a/host/a2/telemetry"), Role::ALL);
+    let (peer, _) = handshake(server.clone(), client, LOCALHOST).await;
+    let peer = peer.unwrap();
+    let poll = || tokio::time::timeout(Duration::ZERO, server.revocation_of(&peer));
+
+    poll().await.unwrap_err();
+    own.refuse(revoked_holders());
+    poll().await.unwrap();
 }
 
 #[tokio::test]

@@ -3,12 +3,16 @@
 //! Deleting a host that has joined leaves a record under its name. The control plane rejects every certificate with
 //! that name from then on, so the name cannot be used again.
 
+use std::sync::Arc;
+
 use dujiang_api::host::HostSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::cache::REVOKED_HOSTS;
 use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_pki::Identity;
+use dujiang_types::keys::RevokedHolders;
 use dujiang_types::{Code, HostId};
 use jiff::Timestamp;
 use serde_json::json;
@@ -61,6 +65,24 @@ pub(crate) async fn removed_hosts(cluster: &Cluster) -> ApiResult<Vec<HostId>> {
         .iter()
         .filter_map(|entry| entry.key.rsplit('/').next()?.parse().ok())
         .collect())
+}
+
+/// Makes the control server with this `identity` refuse the removed hosts as servers, for as long as the cache exists. A new
+/// host may have the address that a removed host's certificates name.
+pub(crate) async fn refuse_removed_servers(cluster: Arc<Cluster>, identity: Identity) {
+    let mut snapshots = cluster.cache.watch();
+    loop {
+        let hosts = snapshots.borrow_and_update().revoked_hosts.clone();
+        identity.refuse(RevokedHolders {
+            hosts: hosts.clone(),
+            ..RevokedHolders::default()
+        });
+
+        let changed = snapshots.wait_for(|cache| cache.revoked_hosts != hosts);
+        if changed.await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Whether a host may hold certificates: the host has joined, or is a control host. The first control host is installed

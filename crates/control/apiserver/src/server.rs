@@ -25,7 +25,7 @@ use crate::host_keys::PinnedKeys;
 use crate::openapi::OpenApiDocument;
 use crate::settings::Follower;
 use crate::state::{App, ServerState, Trust};
-use crate::{admission_steps, console_listener, filters, handlers, middleware};
+use crate::{admission_steps, console_listener, filters, handlers, middleware, revocation};
 
 /// The connection limits of the API listener. Every host keeps about four connections open: a watch and reports, from
 /// its agent and from its gateway.
@@ -182,6 +182,12 @@ impl Server {
         server
             .tasks
             .spawn(server.app.cluster.clone().follow_store().map(Error::Store));
+
+        let identity = server.app.trust.identity.clone();
+        let refusing = revocation::refuse_removed_servers(server.app.cluster.clone(), identity);
+        server
+            .tasks
+            .spawn(refusing.map(|()| Error::Ended { task: "revocation" }));
 
         let election = election::run(server.app.cluster.clone(), Handle::current());
         server.tasks.spawn_on(

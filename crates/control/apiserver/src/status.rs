@@ -218,6 +218,8 @@ fn hosts(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<HostId, HostView>
                     unknown_units(cache, &seen.report.unassigned_units)
                 }),
                 missing_ipv6_address: host.missing_ipv6_address(),
+                disk_weights_not_enforced: seen
+                    .and_then(|seen| seen.report.disk_weights_not_enforced.clone()),
                 version: observed.version_of(name),
                 member: MemberReport::of(&host.spec, if reporting { member } else { None }),
                 reporting,

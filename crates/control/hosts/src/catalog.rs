@@ -19,11 +19,13 @@ use dujiang_assignment::{
     Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,
     Work, replacement,
 };
+use dujiang_control_core::accounts::persons::ended_certificates;
 use dujiang_control_core::cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::SourceAccess;
 use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
 use dujiang_types::isolation::ApplicationFlows;
+use dujiang_types::keys::RevokedHolders;
 use dujiang_types::{AppId, DcId, HostId, ObjectMeta, Revision, Secret, UnitId};
 
 use crate::keys::KeySnapshot;
@@ -52,7 +54,7 @@ pub(crate) struct Catalog {
     /// The snapshot of the root keys from which the credentials in assignments are derived. Call
     /// [`Self::load_platform`] after replacing it.
     pub(crate) keys: KeySnapshot,
-    platform: Arc<PlatformSummary>,
+    pub(crate) platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
     hosts: Section<HostId, Host>,
     storage: Option<storage::StorageAssignments>,
@@ -112,6 +114,10 @@ impl Catalog {
             revoked_certificates: dujiang_control_core::database_certificates::revocation_checksum(
                 cache,
             ),
+            revoked_holders: RevokedHolders {
+                hosts: cache.revoked_hosts.clone(),
+                operators: ended_certificates(cache),
+            },
             store_generation: cache
                 .restored
                 .as_ref()

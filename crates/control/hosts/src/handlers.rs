@@ -109,6 +109,8 @@ async fn get_agent_status(
         credential_problem: None,
         unknown_units: Vec::new(),
         missing_ipv6_address: record.missing_ipv6_address(),
+        disk_weights_not_enforced: seen
+            .and_then(|seen| seen.report.disk_weights_not_enforced.clone()),
         version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, if reporting { member } else { None }),
         reporting,

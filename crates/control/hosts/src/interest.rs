@@ -22,6 +22,7 @@ use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::UnitSummary;
+use dujiang_control_core::accounts::persons::ended_certificates;
 use dujiang_control_core::cache::{
     Change, DATABASE_CERTIFICATES_PREFIX, DELETED_USERS_PREFIX, DELETION_SCAN_KEY, REVOKED_HOSTS,
     ResourceCache, TASKS_PREFIX, USERS_PREFIX,
@@ -137,7 +138,9 @@ impl Interest {
             .iter()
             .any(|prefix| change.key.starts_with(prefix)) =>
             {
-                self.is_global |= revocation_checksum(old) != revocation_checksum(&catalog.cache);
+                self.is_global |= revocation_checksum(old) != revocation_checksum(&catalog.cache)
+                    || catalog.platform.revoked_holders.operators
+                        != ended_certificates(&catalog.cache);
             }
             _ if change.key.starts_with(TASKS_PREFIX) => self.add_task(catalog, &change.key),
             _ => {}

@@ -51,6 +51,9 @@ pub struct AgentReport {
     /// The host's CPU load and disk space; `None` if they cannot be read.
     #[serde(default)]
     pub host: Option<HostStats>,
+    /// Why the kernel does not divide the disk among the host's databases. Absent if it does, or if no tenant has a replica here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_weights_not_enforced: Option<String>,
     /// Versions of `postgresql` and `dujiang`, recorded in evidence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, String>,

@@ -242,6 +242,9 @@ pub struct HostView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub missing_ipv6_address: Option<Ipv6Addr>,
+    /// Why a tenant's database on the host can slow down the other databases: the kernel does not divide the disk by weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_weights_not_enforced: Option<String>,
 }
 
 /// The combined status of the agents of a data center. The agents count as reporting if at least one agent reports.

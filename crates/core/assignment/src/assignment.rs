@@ -12,7 +12,7 @@ use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_types::keys::{KeyName, Recipient};
+use dujiang_types::keys::{KeyName, Recipient, RevokedHolders};
 use dujiang_types::{AppId, DcId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,8 @@ pub struct PlatformSummary {
     pub revoked_hosts: usize,
     /// A checksum of the users' revoked database certificates. When it changes, databases also need a new revocation list.
     pub revoked_certificates: u32,
+    /// The hosts and operators whose certificates the host's processes refuse.
+    pub revoked_holders: RevokedHolders,
     /// The first revision since the last restore or recovery. A host ignores the servers of an earlier generation.
     pub store_generation: Revision,
     /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.

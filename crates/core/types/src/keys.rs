@@ -232,3 +232,13 @@ pub struct RevokeHostKey {
     /// The host whose key is revoked.
     pub host: HostId,
 }
+
+/// The holders whose certificates every process refuses, although the certificates have not expired.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RevokedHolders {
+    /// The hosts that were removed from the platform.
+    pub hosts: BTreeSet<HostId>,
+    /// For each user whose access has ended, the time before which the user's operator certificates are void.
+    pub operators: BTreeMap<String, Timestamp>,
+}

@@ -254,6 +254,8 @@ impl Agent {
                 self.begin_outages(&resources).await;
                 self.reconcile_tasks(&resources).await;
                 if resync.try_start(Instant::now()) {
+                    let gap = host_stats::disk_weights_gap(&self.shared.options, &resources);
+                    *lock(&self.shared.disk_weights_not_enforced) = gap;
                     let outages = self.shared.outages.environments();
                     self.instances
                         .apply(&resources, self.keyring.get(), &outages)

@@ -1,14 +1,16 @@
 //! Obtains and renews the certificates of the host's processes.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
 use dujiang_client::{Client, Method};
-use dujiang_pki::{Bundle, KeyName, Role, SigningRequest, SpiffeId};
+use dujiang_pki::{Bundle, EtcdFiles, KeyName, Role, SigningRequest, SpiffeId};
+use dujiang_service::lock;
 use dujiang_service::metrics::MetricFamily;
 use dujiang_types::error::chain;
+use dujiang_types::keys::RevokedHolders;
 use dujiang_types::{DcId, HostId, PlatformId};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -54,6 +56,8 @@ pub(crate) struct CertificateManager {
     /// True if this host runs an etcd member, which needs its own certificate.
     member: bool,
     control: Client,
+    /// The revoked holders of the latest complete assignment. The lock is held while a bundle file is replaced.
+    revoked: Mutex<Option<RevokedHolders>>,
 }
 
 impl CertificateManager {
@@ -65,6 +69,54 @@ impl CertificateManager {
             platform: options.identity.name().platform().clone(),
             member: options.member.is_some(),
             control,
+            revoked: Mutex::default(),
+        }
+    }
+
+    /// Writes a new certificate of `name` to its file, together with the revoked holders.
+    pub(crate) fn install(
+        &self,
+        name: &SpiffeId,
+        bundle: Bundle,
+    ) -> Result<(), dujiang_pki::Error> {
+        let file = self.dir.file(name);
+        let latest = lock(&self.revoked);
+        let revoked = match &*latest {
+            Some(revoked) => revoked_for(name.role(), revoked),
+            None => Bundle::read(&file)
+                .map(|old| old.revoked_holders().clone())
+                .unwrap_or_default(),
+        };
+
+        bundle.with_revoked_holders(revoked).write(&file)
+    }
+
+    /// Writes the assignment's revoked holders into each bundle of `required` that lists others. The host's processes reload
+    /// their bundles within a second.
+    fn spread_revocations(&self, required: &BTreeSet<SpiffeId>, resources: &ResourceCache) {
+        if !resources.synced || resources.platform.is_incomplete {
+            return;
+        }
+
+        let mut latest = lock(&self.revoked);
+        let revoked = latest.insert(resources.platform.revoked_holders.clone());
+        for name in required {
+            let file = self.dir.file(name);
+            let Ok(bundle) = Bundle::read(&file) else {
+                continue;
+            };
+
+            let wanted = revoked_for(name.role(), revoked);
+            let mut result = Ok(());
+            if *bundle.revoked_holders() != wanted {
+                result = bundle.with_revoked_holders(wanted).write(&file);
+            }
+            if name.role() == Role::Store {
+                result = result.and_then(|()| EtcdFiles::update_revocations(&file));
+            }
+            if let Err(error) = result {
+                tracing::warn!(%name, error = chain(&error), "cannot store the revocations");
+            }
         }
     }
 
@@ -80,6 +132,7 @@ impl CertificateManager {
         loop {
             let current = resources.borrow_and_update().clone();
             let required = self.required(&current);
+            self.spread_revocations(&required, &current);
             let platform = &current.platform;
             let revoked = (platform.revoked_hosts, platform.revoked_certificates);
             let needs_list = current.synced && listed != Some(revoked);
@@ -254,9 +307,7 @@ impl CertificateManager {
         for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
             let bundle = Bundle::from_response(key, response.certificate, response.ca_certificate);
             let written = bundle.and_then(|bundle| {
-                bundle
-                    .with_revocation_list(response.revocation_list)
-                    .write(&self.dir.file(name))
+                self.install(name, bundle.with_revocation_list(response.revocation_list))
             });
             written.map_err(|error| RenewalError::Store {
                 name: name.to_string(),
@@ -289,12 +340,67 @@ impl CertificateManager {
     }
 }
 
+/// The part of `revoked` that a process with `role` needs. The names of users are left out where no operator can connect,
+/// because an application reads its own bundle.
+fn revoked_for(role: Role, revoked: &RevokedHolders) -> RevokedHolders {
+    match role {
+        Role::Application | Role::Postgres | Role::Store => RevokedHolders {
+            hosts: revoked.hosts.clone(),
+            ..RevokedHolders::default()
+        },
+        _ => revoked.clone(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use dujiang_pki::testing::TestCa;
 
     use super::*;
     use crate::fixtures::{data_center, host, shared};
+
+    #[tokio::test]
+    async fn every_bundle_lists_the_revoked_holders_and_keeps_them_at_a_renewal() {
+        let dir = tempfile::tempdir().unwrap();
+        let ca = TestCa::default();
+        let certificates = &shared(&ca, "a", dir.path(), vec![]).certificates;
+        certificates.dir.create().unwrap();
+        let paths = ["dc/a/telemetry", "dc/a/application/shop"];
+        let install = |path| {
+            certificates
+                .install(&ca.name(path), ca.bundle(path))
+                .unwrap()
+        };
+        let listed = |path| {
+            let bundle = Bundle::read(&certificates.dir.file(&ca.name(path))).unwrap();
+            let revoked = bundle.revoked_holders();
+            (revoked.hosts.len(), revoked.operators.len())
+        };
+        paths.into_iter().for_each(install);
+
+        let required = paths.map(|path| ca.name(path)).into();
+        let mut resources =
+            ResourceCache::from_resources(vec![data_center("a")], vec![host("a")], vec![], vec![]);
+        resources.synced = true;
+        let mut platform = dujiang_assignment::PlatformSummary::default();
+        platform.revoked_holders.hosts.insert("b".parse().unwrap());
+        platform
+            .revoked_holders
+            .operators
+            .insert("li".to_owned(), jiff::Timestamp::MAX);
+        Arc::make_mut(&mut resources.assignment).platform = Arc::new(platform);
+        certificates.spread_revocations(&required, &resources);
+        assert_eq!(paths.map(listed), [(1, 1), (1, 0)]);
+
+        paths.into_iter().for_each(install);
+        assert_eq!(paths.map(listed), [(1, 1), (1, 0)]);
+
+        // An agent that has just started has no assignment yet.
+        *lock(&certificates.revoked) = None;
+        certificates.spread_revocations(&required, &ResourceCache::default());
+        paths.into_iter().for_each(install);
+        assert_eq!(paths.map(listed), [(1, 1), (1, 0)]);
+    }
 
     #[tokio::test]
     async fn metrics_cover_only_certificates_in_use() {

@@ -118,7 +118,7 @@ async fn renew(shared: &Shared, resources: &ResourceCache) -> Result<(), Renewal
     } = request(shared, &Bundle::read(&file)?, &key).await?;
     let bundle = Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate)?;
     write_ca_file(&options.data, bundle.ca_certificate())?;
-    bundle.write(&file)?;
+    shared.certificates.install(name, bundle)?;
     tracing::info!(%name, "certificate renewed");
 
     if let Some(sealed) = sealed_keys {

@@ -1,10 +1,30 @@
-//! Reads the host's CPU count, load average and disk space.
+//! Reads the host's CPU count, load average and disk space, and whether the disk is divided by weights.
 
 use std::path::Path;
 
 use dujiang_api::rpo::HostStats;
+use dujiang_service::sandbox::check_disk_weights;
 use nix::sys::statvfs::statvfs;
+use nix::unistd::Uid;
 use procfs::{Current as _, LoadAverage};
+
+use crate::cache::ResourceCache;
+use crate::options::Options;
+
+/// Why a tenant's database can slow down the others on this host. `None` if the kernel divides the disk by the weights of
+/// the applications, or if no tenant has a replica here.
+pub(crate) fn disk_weights_gap(options: &Options, resources: &ResourceCache) -> Option<String> {
+    let mut units = resources.units_on(&options.host);
+    if units.all(|(_, unit)| unit.scope().is_built_in()) {
+        return None;
+    }
+    if !Uid::effective().is_root() {
+        return Some("the agent is not root, and cannot create cgroups".to_owned());
+    }
+
+    let error = check_disk_weights(&options.data).err()?;
+    Some(error.to_string())
+}
 
 /// The host's CPU count and load, and the disk space of the file system that contains `dir`. A file system without free
 /// inodes counts as full. `None` if a value cannot be read.

@@ -56,6 +56,8 @@ pub(crate) struct Shared {
     /// The host's latest CPU and disk statistics. The main loop collects them for the reporter, because reading them
     /// can block on the disk.
     pub(crate) host_stats: Mutex<Option<HostStats>>,
+    /// Why the kernel does not divide the disk among the databases, if a tenant has a replica on the host.
+    pub(crate) disk_weights_not_enforced: Mutex<Option<String>>,
     /// The Tokio runtime for all work that must not run on the lease thread.
     pub(crate) workers: Handle,
     /// Software versions by component name, such as `dujiang`. The agent reports them, so that an operation's evidence
@@ -82,6 +84,7 @@ impl Shared {
             http_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?.build()?;
         Ok(Self {
             host_stats: Mutex::default(),
+            disk_weights_not_enforced: Mutex::default(),
             workers: Handle::current(),
             reports: control.with_connections(reports),
             servers: Mutex::default(),

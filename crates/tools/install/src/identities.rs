@@ -188,7 +188,12 @@ fn renew(
     if !is_due(ca, file, name) {
         return Ok(());
     }
-    ca.issue(name, addresses)?.write(file)
+
+    let revoked = Bundle::read(file).map(|old| old.revoked_holders().clone());
+    let bundle = ca.issue(name, addresses)?;
+    bundle
+        .with_revoked_holders(revoked.unwrap_or_default())
+        .write(file)
 }
 
 /// The time at which the renewal of the certificate in `file` counts as overdue: halfway between its renewal time and

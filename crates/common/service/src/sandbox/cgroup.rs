@@ -3,12 +3,14 @@
 //! Processes are only in the leaves, each of which has its own memory limit. The directories above a leaf are its budget:
 //!
 //! ```text
-//! dujiang-core-bank@HOST/     an application of the built-in environment; four times the default CPU weight
+//! dujiang-core-bank@HOST/     an application of the built-in environment; four times the default weight
 //!   dujiang-sandbox-*         an instance, its supervisor, a database or a cache
-//! dujiang-tenants/            the default CPU weight, and a part of the host's memory and process IDs
-//!   APPLICATION@HOST/         a CPU weight in proportion to `cpu_millis`, and a part of the process IDs
+//! dujiang-tenants/            the default weight, and a part of the host's memory and process IDs
+//!   APPLICATION@HOST/         a weight in proportion to `cpu_millis`, and a part of the process IDs
 //!     dujiang-sandbox-*
 //! ```
+//!
+//! A weight divides a busy CPU, and also a busy disk whose scheduler follows weights.
 //!
 //! A supervisor holds a lock on each of its leaves. A leaf that is unlocked has lost its supervisor, and the process that creates the
 //! next leaf removes it. The files are those of the kernel's `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/`.
@@ -17,6 +19,7 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 use std::mem::ManuallyDrop;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io, thread};
@@ -53,6 +56,14 @@ const DEFAULT_SHARES: u64 = 1_024;
 const CORE_APPLICATION_WEIGHT: u64 = 4 * DEFAULT_WEIGHT;
 /// The CPU weight of a leaf for which requests are waiting, relative to the other leaves of its application.
 const URGENT_WEIGHT: u64 = 8 * DEFAULT_WEIGHT;
+/// The files with a cgroup's disk weight, each with the kernel's default and range: those of the cost model, of BFQ in both
+/// versions, and of CFQ. A kernel has only the files of the schedulers that are loaded.
+const DISK_WEIGHTS: [(&str, u64, RangeInclusive<u64>); 4] = [
+    ("io.weight", 100, 1..=10_000),
+    ("io.bfq.weight", 100, 1..=1_000),
+    ("blkio.bfq.weight", 100, 1..=1_000),
+    ("blkio.weight", 500, 10..=1_000),
+];
 /// The part of the host's memory that all tenants together may use.
 const TENANTS_MEMORY_PERCENT: u64 = 80;
 /// The memory limit, in MiB, of the platform's process that supervises a tenant's program, such as its sidecar.
@@ -69,7 +80,7 @@ enum Hierarchies {
         cpu: Directory,
         memory: Directory,
         pids: Directory,
-        /// Only a tenant's leaf has this controller, and only if the host has mounted the controller.
+        /// Only a leaf with a budget has this controller, and only if the host has mounted the controller.
         blkio: Option<Directory>,
     },
     V2(Directory),
@@ -117,10 +128,7 @@ impl Cgroup {
                 cpu: Directory::in_v1("cpu", delegated, &group)?,
                 memory: Directory::in_v1("memory", delegated, &group)?,
                 pids: Directory::in_v1("pids", delegated, &group)?,
-                blkio: group
-                    .starts_with(TENANTS)
-                    .then(|| Directory::in_v1("blkio", delegated, &group).ok())
-                    .flatten(),
+                blkio: budget.and_then(|_| Directory::in_v1("blkio", delegated, &group).ok()),
             }
         });
 
@@ -230,6 +238,21 @@ impl Cgroup {
     }
 
     fn set_weight(&self, level: Level, weight: u64) -> io::Result<()> {
+        if let Hierarchies::V1 {
+            blkio: Some(disk), ..
+        }
+        | Hierarchies::V2(disk) = &self.0
+        {
+            for (file, default, range) in DISK_WEIGHTS {
+                let scaled =
+                    (weight * default / DEFAULT_WEIGHT).clamp(*range.start(), *range.end());
+                // A database must start even without its share of the disk.
+                if let Err(error) = if_exists(disk.set(level, file, scaled)) {
+                    tracing::error!(%error, "cannot set the disk weight");
+                }
+            }
+        }
+
         match &self.0 {
             Hierarchies::V1 { cpu, .. } => cpu.set(
                 level,

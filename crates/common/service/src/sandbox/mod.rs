@@ -20,6 +20,7 @@ mod spec;
 mod volume;
 mod written;
 
+pub use bandwidth::check_disk_weights;
 pub use budget::Budget;
 pub use cgroup::Cgroup;
 pub use disk::Eviction;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{AllowedPeers, Connector, Identity};
+use dujiang_pki::{AllowedPeers, Connector, EtcdFiles, Identity, LoadedTrust};
 use dujiang_store::{EtcdStore, Store as _, Txn};
+use dujiang_types::keys::RevokedHolders;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
@@ -148,6 +149,39 @@ async fn requires_store_certificate() {
             .starts_with("HTTP/1.1 200 ")
     );
     assert_eq!(get_as(&client, &ports[1].0, ports[1].1).await, "");
+
+    // The certificate of a removed witness is refused on both ports, without a restart.
+    let witness = server.authority.identity("dc/w/host/w1/store");
+    for (port, path) in &ports {
+        assert!(
+            get_as(&witness, port, path)
+                .await
+                .starts_with("HTTP/1.1 200 ")
+        );
+    }
+    let file = server.identity_file();
+    let revoked = RevokedHolders {
+        hosts: ["w1".parse().unwrap()].into(),
+        ..RevokedHolders::default()
+    };
+    let bundle = server.authority.bundle("dc/a/store");
+    bundle.with_revoked_holders(revoked).write(&file).unwrap();
+    EtcdFiles::update_revocations(&file).unwrap();
+    for (port, path) in &ports {
+        assert_eq!(get_as(&witness, port, path).await, "", "{port}");
+        assert!(
+            get_as(&member, port, path)
+                .await
+                .starts_with("HTTP/1.1 200 ")
+        );
+    }
+    server.connect().await;
+
+    // A member that was started without the list must restart.
+    assert_eq!(EtcdFiles::loaded_trust(&file), Some(LoadedTrust::Current));
+    std::fs::remove_file(file.with_extension("crl")).unwrap();
+    EtcdFiles::update_revocations(&file).unwrap();
+    assert_eq!(EtcdFiles::loaded_trust(&file), Some(LoadedTrust::Outdated));
 }
 
 #[tokio::test]

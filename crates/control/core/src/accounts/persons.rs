@@ -1,5 +1,7 @@
 //! Looks up the [`Person`] whom a credential or a request names, and remembers deleted users.
 
+use std::collections::BTreeMap;
+
 use dujiang_access::member;
 use dujiang_access::person::{Account, Person};
 use dujiang_api::operation::Operation;
@@ -60,6 +62,28 @@ pub fn cached(cache: &ResourceCache, name: &str) -> Result<Person> {
     let user = entry(&users::key(name));
     let deleted = entry(&deleted_key(name));
     decode(name, user, deleted, entry(DELETION_SCAN_KEY))
+}
+
+/// For each user of the platform whose access has ended, the time before which the user's operator certificates are void.
+pub fn ended_certificates(cache: &ResourceCache) -> BTreeMap<String, Timestamp> {
+    let names = [users::PREFIX, DELETED_PREFIX]
+        .into_iter()
+        .flat_map(|prefix| {
+            let records = cache.records(prefix);
+            records.filter_map(move |record| record.entry.key.strip_prefix(prefix))
+        });
+
+    // A tenant's member cannot hold an operator certificate.
+    names
+        .filter(|name| member::tenant_of(name).is_none())
+        .filter_map(|name| {
+            let end = match cached(cache, name) {
+                Ok(person) if !person.has(|account| account.is_disabled) => person.revoked_at?,
+                _ => Timestamp::MAX,
+            };
+            Some((name.to_owned(), end))
+        })
+        .collect()
 }
 
 fn decode(

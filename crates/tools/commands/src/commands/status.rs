@@ -500,7 +500,7 @@ fn version_warnings(status: &Status) -> Vec<String> {
     warnings
 }
 
-/// The warnings of `dujiang status` about application instances whose sandbox or disk limit is not fully enforced.
+/// The warnings of `dujiang status` about application instances and databases whose sandbox or disk limit is not fully enforced.
 /// There is one line for each reason, with the affected data centers.
 fn isolation_warnings(status: &Status) -> Vec<String> {
     let mut affected = BTreeMap::<(&str, &str), BTreeSet<&str>>::new();
@@ -517,6 +517,16 @@ fn isolation_warnings(status: &Status) -> Vec<String> {
                 _ => continue,
             };
             affected.entry(gap).or_default().insert(dc.as_str());
+        }
+    }
+
+    for host in status.hosts.values() {
+        if let Some(reason) = &host.disk_weights_not_enforced {
+            let gap = (
+                "the databases' shares of the disk are not enforced",
+                reason.as_str(),
+            );
+            affected.entry(gap).or_default().insert(host.dc.as_str());
         }
     }
 

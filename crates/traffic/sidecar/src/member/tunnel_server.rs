@@ -137,13 +137,13 @@ async fn serve_connection(
     let opening = async {
         let (mut tunnel, peer) = acceptor.accept(buffered(stream)).await?;
         let request: Request = read_message(&mut tunnel).await?;
-        io::Result::Ok((tunnel, peer.name, request))
+        io::Result::Ok((tunnel, peer, request))
     };
-    let (mut tunnel, name, request) = timeout(REQUEST_TIMEOUT, opening).await??;
+    let (mut tunnel, peer, request) = timeout(REQUEST_TIMEOUT, opening).await??;
 
     // The same decision admits the connection, and later closes the connection.
     let admit = |state: &State| {
-        let client = authorize(&member.spec, &state.view, member.id, &name, request)?;
+        let client = authorize(&member.spec, &state.view, member.id, &peer.name, request)?;
         let needs_open =
             matches!(client, Client::Caller | Client::Gateway) && request.purpose != Purpose::Watch;
         let single_writer = member.spec.single_writer;
@@ -158,7 +158,12 @@ async fn serve_connection(
         Ok(client) => client,
         Err(reason) => return reply(&mut tunnel, Some(reason.to_owned())).await,
     };
-    let revoked = member.until_not(|state| admit(state).is_ok());
+    let revoked = async {
+        tokio::select! {
+            () = member.until_not(|state| admit(state).is_ok()) => {}
+            () = acceptor.revocation_of(&peer) => {}
+        }
+    };
 
     match request.purpose {
         Purpose::Watch => tokio::select! {

@@ -111,7 +111,7 @@ impl EtcdServer {
         format!("https://127.0.0.1:{}", self.peer_port)
     }
 
-    fn identity_file(&self) -> PathBuf {
+    pub(crate) fn identity_file(&self) -> PathBuf {
         self.dir.path().join("store.pem")
     }
 
