@@ -8,11 +8,15 @@ servers of different terms never connect. Members talk through the `position` of
     promised=3 term=3 seqno=90 holder=1 proposes=7 stopped, with data
     founds=7                                       elected, and starting its server
     promised=0                                     stopped, with an empty volume
+    damaged=1 cached=40                            added with a damaged file; `cached` is the oldest
+                                                   commit that a running server can send to a joiner
 
 The stopped member with the highest (term, seqno) proposes a term. A peer votes by storing that term
 as `promised`, and never takes part in a lower term afterwards. A vote therefore stays true however
 stale the status is. Two members are enough if the third member was not the writer: only the writer
 acknowledges commits, and a member becomes the writer only when a peer has stored that fact.
+
+A damaged member founds a cluster only to pass on commits that no intact member has. Nobody copies its files.
 """
 
 import os
@@ -47,6 +51,22 @@ def is_superseded(term, cluster):
     return any(max(peer.get("promised", 0), peer.get("running", 0)) > term for peer in peers)
 
 
+def is_prefix(data: dict | None, history: dict[str, int]) -> bool:
+    """Whether this member's data has only transactions of a running term's history.
+
+    Galera compares only sequence numbers. A member that went further than the founder in an earlier term has
+    different transactions under the same numbers.
+    """
+    branch = volume.record()["branch"]
+    if not data or branch == 0:
+        return False
+    return branch == history["running"] or branch == history["parent"] and data["seqno"] <= history["base"]
+
+
+def has_intact_peer(term: int, cluster: dict) -> bool:
+    return any(peer.get("running") == term and "damaged" not in peer for peer in member.peer_positions(cluster).values())
+
+
 class Election:
     """One member's part in the election. `step` is called repeatedly, until it returns a decision."""
 
@@ -59,7 +79,7 @@ class Election:
     def position(self):
         position = {"promised": volume.record()["promised"]}
         if self.data:
-            position |= {field: self.data[field] for field in ("term", "seqno", "holder")}
+            position |= {field: self.data[field] for field in ("term", "seqno", "holder", "damaged")}
         return position | {"proposes": self.proposal}
 
     def step(self, cluster):
@@ -79,7 +99,10 @@ class Election:
         floor = max(own["promised"], lowest_term(cluster), 1)
         running = [peer for peer in peers.values() if peer.get("running", 0) >= floor]
         if running:
-            return "join", max(running, key=lambda peer: peer["running"])
+            latest = max(running, key=lambda peer: peer["running"])
+            if all(self.can_catch_up(peer) for peer in running if "damaged" in peer):
+                return "join", latest
+            return self.wait("A damaged member runs, and this member must not copy its files; restore a backup, or accept a loss with a recovery.")
 
         if any(peer.get("founds", 0) >= floor for peer in peers.values()):
             return self.wait("Another member is starting the cluster.")
@@ -95,6 +118,10 @@ class Election:
             return "create", None
         return self.wait("The new service waits until all its members have started.")
 
+    def can_catch_up(self, peer: dict[str, int]) -> bool:
+        """Whether the peer can send the commits that this member lacks, so that no file is copied."""
+        return is_prefix(self.data, peer) and 0 < peer.get("cached", 0) <= self.data["seqno"] + 1
+
     def is_new_survivor(self, cluster):
         recovery = cluster.get("recovery")
         return recovery and recovery["survivor"] == INDEX and self.data["term"] < lowest_term(cluster)
@@ -104,13 +131,18 @@ class Election:
         if len(voters) < 2:
             return self.wait("No other member with data is reachable; start one, or accept a loss with a recovery.")
 
-        best = max(voters, key=lambda index: (voters[index]["term"], voters[index]["seqno"], -index))
+        best = max(voters, key=lambda index: (voters[index]["term"], voters[index]["seqno"], "damaged" not in voters[index], -index))
         holder = voters[best].get("holder")
         if holder is not None and holder not in voters:
             return self.wait(
                 f"Member {holder} was the writer and may have commits that no other member has; "
                 "start that member, or accept a loss with a recovery."
             )
+
+        # An intact writer has every acknowledged commit.
+        intact = [index for index in voters if "damaged" not in voters[index] and voters[index]["term"] == voters[best]["term"]]
+        if best not in intact and holder in intact and voters[holder].get("holder") == holder:
+            best = holder
 
         if len(voters) < MEMBERS and time.monotonic() - self.started < PATIENCE_S:
             return self.wait("Two members wait briefly for the third member.")

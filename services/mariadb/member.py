@@ -20,6 +20,8 @@ DATABASE = os.environ["CLUSTER_NAME"]
 SOCKET = "/tmp/mariadb.sock"
 # The phase of the member, which `start.py` writes and `status.py` reports.
 PHASE_FILE = "/tmp/phase.json"
+# Exists if this run of the member has found a damaged file.
+DAMAGE_FILE = "/tmp/damage.json"
 # Held while a process changes the lease or `read_only`.
 LEASE_LOCK = "/tmp/lease.lock"
 # Exists while this member may serve, and found a cluster, without any peer.

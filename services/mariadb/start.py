@@ -8,10 +8,12 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 
 import pymysql
 
+import damage
 import election
 import member
 import server
@@ -82,16 +84,11 @@ def prepare_joining(peer, data):
     """Returns the history of the peer's term, and the server's arguments."""
     history = {field: peer[field] for field in ("running", "parent", "base")}
     term = history["running"]
-    branch = volume.record()["branch"]
     volume.remove(member.SOLO_FILE)
 
-    # Galera compares only sequence numbers. A member that went further than the founder in an
-    # earlier term has different transactions under the same numbers, and needs a full copy.
-    if data and branch != 0:
-        is_prefix = branch == history["parent"] and data["seqno"] <= history["base"]
-        if branch == term or is_prefix:
-            volume.update_record(promised=term, branch=term)
-            return history, [f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
+    if election.is_prefix(data, history):
+        volume.update_record(promised=term, branch=term)
+        return history, [f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
 
     volume.update_record(promised=term, branch=0)
     volume.remove(volume.GRASTATE)
@@ -130,6 +127,8 @@ def supervise(process, history, is_founder):
         next_check = time.monotonic() + 1
         if election.is_superseded(term, member.read_cluster()):
             return "The other members have begun a later term."
+        if damage.exists() and election.has_intact_peer(term, member.read_cluster()):
+            return "A file is damaged, so the member restarts and copies the data of another member."
 
         try:
             connection = connection or member.connect(timeout_s=2)
@@ -182,6 +181,21 @@ def stop(process, reason):
         process.wait()
 
 
+def recover_data() -> dict | None:
+    """Inspects the volume. Data that the server cannot read counts as absent, and stays until a peer has an intact copy."""
+    if election.MEMBERS == 1 or not member.read_cluster()["initialized"] or os.path.exists(member.SOLO_FILE):
+        return volume.inspect()
+
+    volume.binary_version()
+    # The second attempt skips the damaged tables. This member may be the only one with the last commits.
+    for options in [(), ("--innodb-force-recovery=1",)]:
+        try:
+            return volume.inspect(*options)
+        except (Refusal, pymysql.MySQLError) as failure:
+            damage.note([f"the files that the server needs to start ({failure})"])
+    return None
+
+
 def main():
     signal.signal(signal.SIGTERM, request_stop)
     publish("The member is recovering its data.")
@@ -189,7 +203,7 @@ def main():
     wait_until_able_to_start()
 
     publish("The member is recovering its data.")
-    data = volume.inspect()
+    data = recover_data()
     action, subject = elect(data)
     if action == "create":
         publish("The member is creating the database.")
@@ -201,15 +215,24 @@ def main():
         publish("The member is starting the cluster.", {"founds": subject})
         history, arguments = prepare_founding(subject, data)
     else:
-        publish("The member is joining the cluster and copying the data that it lacks.")
+        if damage.exists() and election.has_intact_peer(subject["running"], member.read_cluster()):
+            publish("The member's data is damaged, and is being replaced by a copy from another member.")
+            volume.discard()
+            data = None
+        else:
+            publish("The member is joining the cluster and copying the data that it lacks.")
         history, arguments = prepare_joining(subject, data)
 
     member.log(f"Decided to {action} the cluster: {member.format_position(history)}")
     options = server.cluster_options(history["running"])
-    process = subprocess.Popen([server.MARIADBD, options, *arguments], stdin=subprocess.DEVNULL, stdout=2)
+    process = subprocess.Popen([server.MARIADBD, options, *arguments], stdin=subprocess.DEVNULL, stdout=2, stderr=subprocess.PIPE)
+    watcher = threading.Thread(target=damage.watch, args=[process.stderr], daemon=True)
+    watcher.start()
 
     reason = supervise(process, history, is_founder=action == "found")
     if reason is None:
+        # The last lines of the log say why.
+        watcher.join(1)
         raise Refusal(f"mariadbd exited with code {process.returncode}")
     stop(process, reason)
 

@@ -114,6 +114,8 @@ def probe(connection, position, memory):
         return {"reason": "The member has no contact with a majority of the members."}
 
     position["seqno"] = galera["wsrep_last_committed"]
+    if os.path.exists(member.DAMAGE_FILE):
+        position.update(damaged=1, cached=galera["wsrep_local_cached_downto"])
     running = query(connection, "SELECT user, LEFT(info, 400) FROM information_schema.processlist WHERE info IS NOT NULL")
     if any(user == member.ADMIN and statement.startswith("UPDATE dujiang_member.heartbeat") for user, statement in running):
         return blocked_status(running, memory)
@@ -137,6 +139,11 @@ def probe(connection, position, memory):
     loading = query(connection, "SELECT operation FROM dujiang_member.loading")
     if loading:
         reason = f"Applications are locked out until the {loading[0][0]} completes; if it was interrupted, run it again."
+        if "damaged" in position and loading[0][0] == "restore":
+            # The load replaces every table.
+            os.remove(member.DAMAGE_FILE)
+    elif "damaged" in position:
+        reason = "A table is damaged, and no intact member runs; see the member's log, and restore a backup."
     elif galera["wsrep_local_state_comment"] != "Synced":
         reason = f"The member is in the Galera state {galera['wsrep_local_state_comment']}."
     return {"ready": True, "synced": not reason, "writer": writer, "locked": bool(loading), "reason": reason}

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 
+import damage
 import member
 import server
 from member import Refusal
@@ -42,10 +43,17 @@ def clean():
     remove(server.SCRATCH)
 
     # An SST creates `.sst` before it deletes the old data, and removes `.sst` when the copy is complete.
-    if os.path.exists(f"{DATA}/.sst") or (os.path.exists(DATA) and not has_data()):
+    if os.path.exists(f"{DATA}/.sst"):
         member.log("Discarding an incomplete copy of the data")
+        discard()
+
+
+def discard() -> None:
+    """Removes the data. The rename comes first, so that an interruption leaves no part of the data in its place."""
+    if os.path.exists(DATA):
         os.rename(DATA, server.SCRATCH)
-        remove(server.SCRATCH)
+    remove(server.SCRATCH)
+    remove(member.DAMAGE_FILE)
 
 
 def binary_version():
@@ -60,13 +68,14 @@ def binary_version():
 
 def create():
     """Creates the data of a new service. The data directory appears only when it is complete."""
+    discard()
     server.create(server.SCRATCH, OFFLINE_SOCKET)
     member.write_json(member.SOLO_FILE, True, durable=True)
     os.rename(server.SCRATCH, DATA)
     member.sync_volume()
 
 
-def inspect():
+def inspect(*options: str) -> dict | None:
     """Runs crash recovery and, after a change of the binary, mariadb-upgrade.
 
     Returns None for an empty volume. Otherwise returns Galera's `uuid` and `seqno`, and the `term`
@@ -77,13 +86,15 @@ def inspect():
         update_record(version=version, branch=0)
         return None
 
-    with server.standalone(DATA, OFFLINE_SOCKET) as connection:
+    with server.standalone(DATA, OFFLINE_SOCKET, *options) as connection:
         if record()["version"] != version:
             member.log(f"Upgrading the system tables to MariaDB {version}")
-            options = server.standalone_options(DATA, OFFLINE_SOCKET)
-            server.run_tool(["mariadb-upgrade", options, "--force", "--upgrade-system-tables"])
+            defaults = server.standalone_options(DATA, OFFLINE_SOCKET)
+            server.run_tool(["mariadb-upgrade", defaults, "--force", "--upgrade-system-tables"])
             update_record(version=version)
         [(term, holder)] = member.query(connection, "SELECT term, holder FROM dujiang_member.lease")
+        damage.check_tables(connection)
+    damage.check_pages()
 
     output = server.run_tool([server.MARIADBD, server.cluster_options(term), "--wsrep-recover"])
     position = re.search(r"Recovered position: ([0-9a-f-]{36}):(-?\d+)", output)
@@ -96,7 +107,7 @@ def inspect():
     if not os.path.exists(GRASTATE) or NO_UUID in read_grastate():
         update_record(branch=0)
 
-    return {"uuid": position[1], "seqno": int(position[2]), "term": term, "holder": holder}
+    return {"uuid": position[1], "seqno": int(position[2]), "term": term, "holder": holder, "damaged": 1 if damage.exists() else None}
 
 
 def read_grastate():

@@ -7,10 +7,12 @@ import codecs
 import json
 import os
 import resource
+import shutil
 import subprocess
 import sys
 import time
 import unittest
+import unittest.mock
 from collections.abc import Callable
 from pathlib import Path
 
@@ -36,6 +38,7 @@ sys.path.insert(0, str(SERVICES / "mariadb"))
 import loading
 import member
 import server
+import volume
 
 END = "-- Dump completed\n"
 MYSQL_8_DUMP = """/*!50503 SET NAMES utf8mb4 */;
@@ -148,6 +151,46 @@ class Import(unittest.TestCase):
 
         for endless in [b"x" * (65 << 20), (b"x" * 62 + b";\n") * (65 << 14)]:
             self.assertIn("more than 64 MiB", self.load(start + endless, status=1))
+
+
+class Damage(unittest.TestCase):
+    def test_member_notices_a_damaged_file(self) -> None:
+        self.enterContext(unittest.mock.patch("member.ADDRESSES", ["127.0.0.1", "127.0.0.2", "127.0.0.3"]))
+        volume.create()
+        self.addCleanup(volume.discard)
+        with server.standalone(server.DATA, volume.OFFLINE_SOCKET) as connection:
+            member.execute(connection, "CREATE TABLE shop.t (id int PRIMARY KEY) SELECT seq id FROM shop.seq_1_to_50000")
+            member.execute(connection, "CREATE SEQUENCE shop.numbers NOCACHE")
+            member.execute(connection, "CREATE VIEW shop.v AS SELECT 1")
+            member.execute(connection, "CREATE TABLE shop.`文档` (id int PRIMARY KEY, body longtext, FULLTEXT (body))")
+            member.execute(connection, "INSERT INTO shop.`文档` VALUES (1, REPEAT('large value ', 10000))")
+            member.execute(connection, "CREATE TABLE shop.small (id int PRIMARY KEY) ROW_FORMAT=COMPRESSED SELECT seq id FROM shop.seq_1_to_5000")
+            member.execute(connection, "DELETE FROM shop.t WHERE id > 40000")
+        self.assertFalse(volume.inspect()["damaged"])
+
+        [document] = Path(server.DATA, "shop").glob("@*.ibd")
+        table = Path(server.DATA, "shop/t.ibd")
+        page = 16 << 10
+        # The page with the key 20,000, which InnoDB stores with its highest bit set.
+        leaf = table.read_bytes().index((2**31 + 20_000).to_bytes(4)) // page * page
+        for path, damage in [
+            (table, lambda content: content[: 8 * page]),
+            (table, lambda content: content[:leaf] + bytes(page) + content[leaf + page :]),
+            (table, lambda content: None),
+            (table.with_suffix(".frm"), lambda content: None),
+            (table.with_suffix(".frm"), lambda content: content[:100]),
+            (document, lambda content: b"Large".join(content.rsplit(b"large", 1))),
+        ]:
+            shutil.copytree(server.DATA, "/volume/intact")
+            content = damage(path.read_bytes())
+            path.unlink()
+            if content:
+                path.write_bytes(content)
+            with self.subTest(path=path, size=len(content or b"")):
+                self.assertTrue(volume.inspect()["damaged"])
+
+            volume.discard()
+            os.rename("/volume/intact", server.DATA)
 
 
 class Redis(unittest.TestCase):

@@ -86,9 +86,14 @@ class Service:
             lambda directory, arguments: self.is_server(arguments) and wanted & set((directory / "environ").read_text().split("\0"))
         )
 
+    def has_first_write(self, dc: str) -> bool:
+        """Whether a member's files have the first acknowledged write, and none of the damage."""
+        content = b"".join(path.read_bytes() for server in self.servers([dc]) for path in (server / "root/volume").glob(self.files))
+        return self.acknowledged[0].encode() in content and b"0rder-" not in content
+
     @contextlib.contextmanager
-    def in_use(self):
-        """Writes from three clients. Afterwards waits until all members have caught up, and checks every acknowledged write."""
+    def writing(self):
+        """Writes from three clients. Yields the growing list of the times of the acknowledgments."""
         stopping = threading.Event()
         times = []
 
@@ -102,15 +107,21 @@ class Service:
         for thread in threads:
             thread.start()
         self.wait_for_writes()
-        yield
-        self.gateways = DATA_CENTERS
-        self.wait_for_writes()
-        self.wait_for_condition("Replicated")
-        self.wait_for_writes()
+        yield times
 
         stopping.set()
         for thread in threads:
             thread.join()
+
+    @contextlib.contextmanager
+    def in_use(self):
+        """Keeps writing. Afterwards waits until all members have caught up, and checks every acknowledged write."""
+        with self.writing() as times:
+            yield
+            self.gateways = DATA_CENTERS
+            self.wait_for_writes()
+            self.wait_for_condition("Replicated")
+            self.wait_for_writes()
 
         self.verify()
         gap = max(after - before for before, after in itertools.pairwise(sorted(times)))
@@ -119,6 +130,7 @@ class Service:
 
 class MariaDB(Service):
     engine, name, path, settings = "mariadb", "orders-db", "/rows", []
+    files = "data/orders*/orders.ibd"
 
     def is_server(self, arguments):
         return arguments[0].endswith("mariadbd")
@@ -127,6 +139,7 @@ class MariaDB(Service):
 class Kafka(Service):
     engine, name, path = "kafka", "events", "/messages"
     settings = ["--engine-version", "4.3.2", "--set", "topics=orders:3"]
+    files = "kafka/orders-*/*.log"
 
     def is_server(self, arguments):
         return "dujiang.Member" in arguments
@@ -209,6 +222,23 @@ def outage(service):
         service.wait_for_condition("Ready", "False")
 
 
+def damage(service: Service) -> None:
+    """All servers are killed, and the files of the writer or leader are damaged. That member must copy the others."""
+    for harm in [lambda content: content[: len(content) // 2], lambda content: content.replace(b"order-", b"0rder-", 1)]:
+        dc = service.victim()
+        with service.in_use():
+            [server] = service.servers([dc])
+            servers = service.servers()
+            with frozen_all(servers):
+                for path in (server / "root/volume").glob(service.files):
+                    path.write_bytes(harm(path.read_bytes()))
+                for server in servers:
+                    os.kill(int(server.name), signal.SIGKILL)
+            service.wait_for_condition("Ready", "False")
+
+        wait_for("intact files on all members", lambda: all(service.has_first_write(dc) for dc in DATA_CENTERS), timeout=RECOVERY_TIMEOUT)
+
+
 def region(service):
     """The last member stays closed until a second person accepts the loss. The others return with empty volumes."""
     recover = ["service", "recover", service.name, "--dc", FAR]
@@ -249,11 +279,15 @@ def restore(service):
 
     for path, content in packs.items():
         path.write_bytes(content)
-    member().run("service", "restore", service.name, "--backup", backup)
-    service.verify()
-    assert later not in service.read()
+    earlier = list(service.acknowledged)
+    with service.writing():
+        member().run("service", "restore", service.name, "--backup", backup)
+    restored = wait_for("all data", service.read)
+    assert restored >= set(earlier) and later not in restored
 
+    # Each write during the restore is in the restored data, or else in the backup of the replaced data.
     member().run("service", "restore", service.name, "--backup", service.status()["backups"][-1]["id"])
+    service.acknowledged = earlier + list(set(service.acknowledged) - restored)
     service.acknowledged.append(later)
     with service.in_use():
         pass
@@ -273,7 +307,7 @@ def full(service):
 
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, region, restore, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, region, restore, full]}
 
 
 def main():

@@ -257,7 +257,7 @@ async fn mariadb_survives_faults() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_returns_after_outages() {
-    run_service_phases("mariadb", &["outage", "region"]).await;
+    run_service_phases("mariadb", &["outage", "damage", "region"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -275,7 +275,7 @@ async fn kafka_survives_faults() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn kafka_returns_after_outages() {
-    run_service_phases("kafka", &["outage", "region"]).await;
+    run_service_phases("kafka", &["outage", "damage", "region"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
