@@ -2,6 +2,7 @@
 //!
 //! Windows and spreadsheets save text as UTF-8 with a byte order mark, as UTF-16 or as GB 18030, which includes GBK.
 //! Every reader calls [`decode`], so that all of them accept the same forms and refuse with the same message.
+//! `chardetng` guesses the encoding, and `encoding_rs` decodes once. This module only accepts or refuses the result.
 
 use std::borrow::Cow;
 
@@ -21,17 +22,19 @@ pub struct TextError {
 
 /// Decodes text from a person, and removes its byte order mark. Line ends stay as they are.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    let (text, encoding, is_malformed) = guess(bytes, true).decode(bytes);
+    let (text, encoding, is_malformed) = guess(bytes).decode(bytes);
     check(&text, encoding, is_malformed, 1)?;
     Ok(text)
 }
 
-/// The encoding of the text that begins with `bytes`, unless the text has a byte order mark.
-fn guess(bytes: &[u8], is_whole: bool) -> &'static Encoding {
+/// The library's guess for the text that begins with `bytes`. The decoder prefers a byte order mark to the guess.
+fn guess(bytes: &[u8]) -> &'static Encoding {
+    let rest = &bytes[Encoding::ascii_valid_up_to(bytes)..];
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
-    let start = Encoding::ascii_valid_up_to(bytes).saturating_sub(2);
-    let end = bytes.len().min(start + SAMPLE_BYTES);
-    detector.feed(&bytes[start..end], is_whole && end == bytes.len());
+    detector.feed(
+        &rest[..rest.len().min(SAMPLE_BYTES)],
+        rest.len() < SAMPLE_BYTES,
+    );
     detector.guess(Some(b"cn"), Utf8Detection::Allow)
 }
 
@@ -74,15 +77,20 @@ impl std::fmt::Debug for Parts {
 }
 
 impl Parts {
+    /// Whether the text so far has more than ASCII, and was read as UTF-8.
+    pub fn is_utf_8(&self) -> bool {
+        self.decoder.as_ref().map(encoding_rs::Decoder::encoding) == Some(UTF_8)
+    }
+
     /// Takes the next `bytes`, and returns the text that is now certain. Empty `bytes` mean the end.
     pub fn decode(&mut self, bytes: &[u8]) -> Result<String, TextError> {
         let is_last = bytes.is_empty();
         self.pending.extend_from_slice(bytes);
 
         let ascii_bytes = Encoding::ascii_valid_up_to(&self.pending);
-        let has_sample = is_last || self.pending.len() - ascii_bytes >= SAMPLE_BYTES;
-        if self.decoder.is_none() && has_sample {
-            let encoding = guess(&self.pending, is_last);
+        let needed = if is_last { 1 } else { SAMPLE_BYTES };
+        if self.decoder.is_none() && self.pending.len() - ascii_bytes >= needed {
+            let encoding = guess(&self.pending);
             self.decoder = Some(match self.lines {
                 None => encoding.new_decoder(),
                 Some(_) => encoding.new_decoder_without_bom_handling(),
@@ -98,9 +106,7 @@ impl Parts {
             self.pending.clear();
             check(&text, decoder.encoding(), is_malformed, line)?;
         } else {
-            // The detector looks at the two bytes before the first that is not ASCII.
-            let ascii = self.pending.drain(..ascii_bytes.saturating_sub(2));
-            text.extend(ascii.map(char::from));
+            text.extend(self.pending.drain(..ascii_bytes).map(char::from));
             check(&text, UTF_8, false, line)?;
         }
 

@@ -10,9 +10,21 @@ pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 pub(super) type Source = Box<dyn AsyncRead + Send + Sync + Unpin>;
 
+/// What the shared decoder does with a dump.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decoding {
+    /// Nothing, because no person has touched the dump.
+    None,
+    /// The decoder turns the dump into UTF-8.
+    Convert,
+    /// The server converts the dump from its declared encoding. The decoder only tells whether the dump is UTF-8 instead.
+    Compare,
+}
+
 /// A buffered reader with an optional decoder.
 pub(super) struct Input {
     source: Source,
+    decoding: Decoding,
     decoder: Option<Parts>,
     buffer: Vec<u8>,
     position: usize,
@@ -25,10 +37,11 @@ pub(super) fn text_error(error: &io::Error) -> Option<TextError> {
 }
 
 impl Input {
-    pub(super) fn new(source: Source, decoder: Option<Parts>) -> Self {
+    pub(super) fn new(source: Source, decoding: Decoding) -> Self {
         Self {
             source,
-            decoder,
+            decoding,
+            decoder: (decoding != Decoding::None).then(Parts::default),
             buffer: Vec::new(),
             position: 0,
             is_at_end: false,
@@ -37,7 +50,12 @@ impl Input {
 
     /// Whether the input is UTF-8, whatever encoding the dump declares.
     pub(super) fn is_decoded(&self) -> bool {
-        self.decoder.is_some()
+        self.decoding == Decoding::Convert
+    }
+
+    /// Whether the bytes so far are UTF-8, and more than ASCII.
+    pub(super) fn is_utf_8(&self) -> bool {
+        self.decoder.as_ref().is_some_and(Parts::is_utf_8)
     }
 
     /// The bytes that are available without a read.
@@ -59,8 +77,12 @@ impl Input {
             self.is_at_end = part.read_buf(&mut self.buffer).await? == 0;
 
             if let Some(decoder) = &mut self.decoder {
-                let text = decoder.decode(&self.buffer).map_err(io::Error::other)?;
-                self.buffer = text.into_bytes();
+                let text = decoder.decode(&self.buffer);
+                if self.decoding == Decoding::Convert {
+                    self.buffer = text.map_err(io::Error::other)?.into_bytes();
+                } else if text.is_err() {
+                    self.decoder = None;
+                }
             }
         }
 

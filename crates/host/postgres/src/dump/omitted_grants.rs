@@ -38,6 +38,19 @@ fn privilege_bits(privilege: &str) -> u8 {
     }
 }
 
+/// The bits of a list such as `SELECT,INSERT`.
+pub(super) fn bits_of(privileges: &str) -> u8 {
+    let each = privileges.split(',').map(privilege_bits);
+    each.fold(0, |all, bits| all | bits)
+}
+
+/// Whether a role is restricted, if it was `granted` these privileges on any table or column, and has those in
+/// `everywhere` on every table.
+pub(super) fn is_restricted(granted: u8, everywhere: u8) -> bool {
+    let needed = if granted <= READ { granted } else { ALL };
+    everywhere & needed != needed
+}
+
 impl OmittedGrants {
     /// Whether `statement` changes the privileges of `role` on a table that the role owns.
     pub(super) fn concerns_own_table(&self, statement: &str, role: &str) -> bool {
@@ -55,13 +68,14 @@ impl OmittedGrants {
             .strip_prefix("GRANT ")
             .and_then(|rest| rest.split_once(" ON TABLE "));
         let (table, granted, whole) = if let Some((privileges, rest)) = grant {
-            let each = || privileges.split(',');
             // A privilege on a column, such as `SELECT(name)`, gives nothing on the whole table.
-            let granted = each().filter_map(|privilege| privilege.split('(').next());
+            let granted = privileges
+                .split(',')
+                .filter_map(|privilege| privilege.split('(').next());
             (
                 rest.rsplit_once(" TO "),
                 granted.map(privilege_bits).fold(0, |all, bits| all | bits),
-                each().map(privilege_bits).fold(0, |all, bits| all | bits),
+                bits_of(privileges),
             )
         } else if let Some(rest) = statement.strip_prefix("ALTER TABLE ") {
             (rest.rsplit_once(" OWNER TO "), 0, ALL | OWNS)
@@ -83,17 +97,11 @@ impl OmittedGrants {
 
     /// The roles that were restricted in a database with these `tables`.
     pub(super) fn restricted_roles(&self, tables: &[String]) -> Vec<String> {
-        let is_restricted = |role: &Role| {
-            let needed = match role.granted {
-                0 => return false,
-                READ => READ,
-                _ => ALL,
-            };
+        let restricted = self.roles.iter().filter(|(_, role)| {
             let bits = |table| role.tables.get(table).copied().unwrap_or_default();
-            tables.iter().any(|table| bits(table) & needed != needed)
-        };
-
-        let restricted = self.roles.iter().filter(|(_, role)| is_restricted(role));
+            let everywhere = tables.iter().map(bits).fold(ALL, |all, bits| all & bits);
+            is_restricted(role.granted, everywhere)
+        });
         restricted.map(|(name, _)| name.clone()).collect()
     }
 }

@@ -3,11 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use dujiang_types::text::Parts;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
-use super::input::{CHUNK_BYTES, Input, Source, text_error};
+use super::input::{CHUNK_BYTES, Decoding, Input, Source, text_error};
 
 const HEADER: &str = "-- PostgreSQL database dump";
 /// The last comment that `pg_dump` writes. The reader requires this comment, because a dump that is cut off between two
@@ -64,7 +63,7 @@ pub enum DumpError {
     )]
     Edited { line: u64 },
     #[error(
-        "the dump declares the encoding {0}, but was saved as UTF-8; change its line `SET client_encoding` to 'UTF8'"
+        "the dump declares the encoding {0}, but reads as UTF-8; if an editor has saved it, change its line `SET client_encoding` to 'UTF8', or else use pg_dump with --encoding=UTF8"
     )]
     SavedAsUtf8(String),
     #[error(transparent)]
@@ -213,8 +212,6 @@ pub(super) struct DumpReader {
     pub(super) encoding: Option<String>,
     /// Whether the reader has passed the header of an export.
     pub(super) is_export: bool,
-    /// Whether the lines so far are UTF-8 with Chinese text. `None` until a line decides that.
-    is_utf_8: Option<bool>,
     /// Whether the first line ends with CRLF. Windows has then also added a CR to each line break within a value.
     has_crlf: bool,
     is_in_data: bool,
@@ -228,14 +225,18 @@ impl DumpReader {
         let mut head = Vec::new();
         (&mut file).take(HEAD_BYTES).read_to_end(&mut head).await?;
 
-        let decoder = (!declares_other_encoding(&head)).then(Parts::default);
+        let decoding = if declares_other_encoding(&head) {
+            Decoding::Compare
+        } else {
+            Decoding::Convert
+        };
         let source = Box::new(io::Cursor::new(head).chain(file));
-        Ok(Self::with_input(Input::new(source, decoder)))
+        Ok(Self::with_input(Input::new(source, decoding)))
     }
 
     /// Reads the output of `pg_dump` itself.
     pub(super) fn new(source: Source) -> Self {
-        Self::with_input(Input::new(source, None))
+        Self::with_input(Input::new(source, Decoding::None))
     }
 
     fn with_input(input: Input) -> Self {
@@ -244,7 +245,6 @@ impl DumpReader {
             line: 0,
             encoding: None,
             is_export: false,
-            is_utf_8: None,
             has_crlf: false,
             is_in_data: false,
             is_at_line_start: true,
@@ -259,27 +259,6 @@ impl DumpReader {
         Ok(length > 0)
     }
 
-    /// Notes whether the `bytes` of a dump in another encoding are UTF-8 in fact. The server would accept many of them,
-    /// and store other characters. Two bytes are often valid in both encodings by chance, but longer characters are not.
-    fn observe_encoding(&mut self, bytes: &[u8]) {
-        if self.encoding.is_none() || self.is_utf_8 == Some(false) {
-            return;
-        }
-
-        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            match str::from_utf8(line) {
-                Ok(text) if text.chars().any(|character| character.len_utf8() > 2) => {
-                    self.is_utf_8 = Some(true);
-                }
-                Err(_) if line.ends_with(b"\n") => {
-                    self.is_utf_8 = Some(false);
-                    return;
-                }
-                _ => {}
-            }
-        }
-    }
-
     /// The next statement without the comments before it; `None` at the end of a complete dump. Unread rows are skipped.
     pub(super) async fn statement(&mut self) -> Result<Option<String>, DumpError> {
         while self.data().await?.is_some() {}
@@ -292,13 +271,12 @@ impl DumpReader {
             if !self.read_line(&mut bytes, STATEMENT_BYTES_MAX).await? {
                 return match &self.encoding {
                     _ if !is_complete || !statement.is_empty() => Err(DumpError::Truncated),
-                    Some(name) if self.is_utf_8 == Some(true) => {
+                    Some(name) if self.input.is_utf_8() => {
                         Err(DumpError::SavedAsUtf8(name.clone()))
                     }
                     _ => Ok(None),
                 };
             }
-            self.observe_encoding(&bytes);
 
             let line = self.line;
             if statement.len() + bytes.len() >= STATEMENT_BYTES_MAX {
@@ -399,7 +377,6 @@ impl DumpReader {
             }
         }
 
-        self.observe_encoding(&chunk);
         Ok((!chunk.is_empty()).then_some(chunk))
     }
 }

@@ -8,10 +8,10 @@
 
 use dujiang_types::validation::join;
 
-use super::omitted_grants::OmittedGrants;
+use super::omitted_grants::{OmittedGrants, bits_of, is_restricted};
 use crate::error::PostgresError;
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
-use crate::sql::Session;
+use crate::sql::{Session, field};
 
 const NAMES_SHOWN: usize = 10;
 
@@ -42,21 +42,30 @@ fn tables_sql() -> String {
     )
 }
 
-/// The roles of a running server that may use only a part of its tables, by the rule of [`OmittedGrants`].
+/// The roles of a running server that may use only a part of its tables.
 pub(crate) async fn restricted_roles(session: &Session) -> Result<Vec<String>, PostgresError> {
     let sql = format!(
         "WITH kinds (kind) AS (VALUES ('SELECT'), ('INSERT'), ('UPDATE'), ('DELETE')),
          roles AS (
-            SELECT grantee, bool_or(privilege_type <> 'SELECT') AS writes FROM {},
+            SELECT grantee, string_agg(DISTINCT privilege_type, ',') AS granted FROM {},
                 LATERAL (SELECT relacl UNION ALL SELECT attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) AS lists (acl),
                 aclexplode(acl)
             WHERE relkind <> 'S' AND grantee NOT IN (0, relowner) AND privilege_type IN (TABLE kinds) GROUP BY 1)
-         SELECT grantee::regrole::text FROM roles WHERE EXISTS (
-            SELECT FROM ({}) AS tables, kinds WHERE (writes OR kind = 'SELECT') AND NOT has_table_privilege(grantee, tables.oid, kind)) ORDER BY 1",
+         SELECT grantee::regrole::text, granted, (
+            SELECT string_agg(kind, ',') FROM kinds WHERE NOT EXISTS (
+                SELECT FROM ({}) AS tables WHERE NOT has_table_privilege(grantee, tables.oid, kind)))
+         FROM roles ORDER BY 1",
         relations_sql(),
         tables_sql()
     );
-    session.column("list the roles", &sql).await
+    let rows = session
+        .rows_within(SETUP_TIMEOUT, "list the roles", &sql)
+        .await?;
+    let restricted = rows.iter().filter(|row| {
+        let bits = |column| bits_of(&field::<String>(row, column).unwrap_or_default());
+        is_restricted(bits(1), bits(2))
+    });
+    Ok(restricted.filter_map(|row| field(row, 0)).collect())
 }
 
 fn shown(names: &[String]) -> String {
