@@ -1,4 +1,4 @@
-//! Embeds the files of the standards that the platform ships.
+//! Embeds the files of the standards that the platform ships, and the names of the shipped service classes.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,27 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
+/// Rust code that lists each service class, and whether the class gives applications a JDBC URL.
+fn classes() -> io::Result<String> {
+    let mut classes = Vec::new();
+    for entry in fs::read_dir("../../../services")? {
+        let entry = entry?;
+        let path = entry.path().join("class.yaml");
+        if path.is_file() {
+            println!("cargo::rerun-if-changed={}", path.display());
+            let name = entry.file_name().to_string_lossy().into_owned();
+            classes.push((name, fs::read_to_string(path)?.contains("jdbc:")));
+        }
+    }
+
+    classes.sort();
+    Ok(format!("&{classes:?}"))
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out.join("classes.rs"), classes()?)?;
+
     let root = Path::new("../../../standards").canonicalize()?;
     let mut files = Vec::new();
     let mut code = String::new();
@@ -33,8 +53,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         )?;
     }
 
-    Ok(fs::write(
-        Path::new(&env::var("OUT_DIR")?).join("built_in.rs"),
-        format!("&[{code}]"),
-    )?)
+    Ok(fs::write(out.join("built_in.rs"), format!("&[{code}]"))?)
 }

@@ -215,9 +215,9 @@ impl Metadata {
     /// if any, replaces the declared image.
     pub fn project(&self) -> Result<Project, ArtifactError> {
         let mut project = Project::parse_with(self.file(PROJECT_FILE)?, self.file(PROCFILE).ok())
-            .map_err(|(_, cause)| ArtifactError::InvalidProject {
+            .map_err(|error| ArtifactError::InvalidProject {
             file: PROJECT_FILE,
-            cause,
+            cause: error.to_string(),
         })?;
         if project.image.is_some() {
             project.image = self.provenance()?.image.or(project.image);

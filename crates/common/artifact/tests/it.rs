@@ -241,6 +241,6 @@ fn yaml_aliases_have_a_budget() {
         writeln!(text, "- &short{number} a\n- *long").unwrap();
     }
 
-    let (_, cause) = Project::parse(&text).map(drop).unwrap_err();
+    let cause = Project::parse(&text).map(drop).unwrap_err().cause;
     assert!(cause.contains("too many aliases"), "{cause:.200}");
 }

@@ -13,7 +13,7 @@ use dujiang_service::text_file;
 use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
 use crate::nacos_export::{ExportError, NacosExport};
-use crate::openapi;
+use crate::{openapi, resources};
 
 /// The directories of build outputs and dependencies, which are not read. Hidden directories are skipped too.
 const SKIPPED: [&str; 3] = ["node_modules", "target", "vendor"];
@@ -176,7 +176,15 @@ pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
         if is_nacos_archive(path) {
             exports.push(path.to_owned());
         }
-        FileKind::of(path).is_some()
+        match FileKind::of(path) {
+            // JSON files are mostly data, of any size. What `dujiang apply` cannot read has no resources.
+            Some(FileKind::Json) => {
+                let path = dir.join(path);
+                path.is_file()
+                    && text_file::read(&path).is_ok_and(|text| resources::may_be_in(&text))
+            }
+            kind => kind.is_some(),
+        }
     })?;
 
     for path in exports {

@@ -451,7 +451,7 @@ mod tests {
             assert_eq!(first_secret_line(&key, stored), None, "{stored}");
             if data_id == "a.yml" {
                 assert!(
-                    serde_saphyr::from_str::<serde_json::Value>(stored).is_ok(),
+                    dujiang_yaml::parse_foreign::<serde_json::Value>(stored).is_ok(),
                     "{stored}"
                 );
             }

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use crate::dependencies::{DEPENDENCY_KINDS, match_advisories};
 use crate::files::{FileKind, SourceOptions, document, subjects_of_file};
 use crate::kinds::StandardSpec;
+use crate::project_context::ProjectContext;
 use crate::rulebook::Rulebook;
 use crate::sql::Constraints;
 
@@ -72,11 +73,17 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             kind,
             name,
             text,
-            &BTreeMap::new(),
+            &ProjectContext::new(&BTreeMap::new()),
             &options,
             &mut Constraints::default(),
         );
         match_advisories(&mut subjects, &advisories);
+        // An example tests only the rule, so it may lack facts that the rule does not read.
+        for subject in &mut subjects {
+            if let Ok(facts) = &mut subject.facts {
+                facts["is_gap_allowed"] = true.into();
+            }
+        }
         let report = rulebook.check(&subjects, Timestamp::UNIX_EPOCH);
 
         let cause = match (

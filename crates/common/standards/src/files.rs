@@ -1,26 +1,25 @@
 //! Recognizes and parses the files of a project.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
 
+use dujiang_api::Kind as _;
 use dujiang_api::migration::Migration;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Kind as _, Registry};
-use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
+use dujiang_release::applications;
+use dujiang_release::procfile::PROCFILE;
+use dujiang_release::project::{PROJECT_FILE, ParseError, Project, initial_spec, with_fields};
 use dujiang_sbom::manifests::{self, Manifest};
 use dujiang_sbom::{ReadError, cyclonedx, jar};
 use dujiang_types::Scope;
 use dujiang_types::scope::name_of;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::input_error::{InputError, invalid_yaml, without_line_prefix, yaml_error};
+use crate::input_error::{InputError, invalid_yaml};
+use crate::project_context::{ProjectContext, directory_of, is_sbom};
 use crate::sql::Constraints;
-use crate::subject::{PROMOTION, RESOURCE_KINDS, Source, Subject};
-use crate::{dependencies, effective_config, flyway, scheduled, spring};
-
-static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
+use crate::subject::{PROMOTION, Source, Subject};
+use crate::{dependencies, effective_config, flyway, resources, scheduled, spring};
 
 /// Context for checking a project's files, which the files themselves do not contain.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -42,6 +41,8 @@ pub struct SourceOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
     Project,
+    /// The commands of the project file beside it, with which the Procfile is checked.
+    Procfile,
     Migration,
     OpenApi,
     Sbom,
@@ -60,6 +61,8 @@ pub(crate) enum FileKind {
     Promotion,
     /// Any other YAML file. The file is checked only if it contains platform resources.
     Yaml,
+    /// Any other JSON file, which is treated like [`Self::Yaml`].
+    Json,
 }
 
 impl FileKind {
@@ -80,6 +83,7 @@ impl FileKind {
         let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
         match (stem, extension.to_ascii_lowercase().as_str()) {
             _ if name == PROJECT_FILE => Some(Self::Project),
+            _ if name == PROCFILE => Some(Self::Procfile),
             _ if is_source && jar::is_archive(name) && dir != Some("wrapper") => {
                 Some(Self::Archive)
             }
@@ -95,9 +99,10 @@ impl FileKind {
             // Diesel and Prisma have a directory for each migration.
             (stem, "sql") if is_within("/migrations/") && stem != "down" => Some(Self::Migration),
             ("openapi", "json" | "yaml" | "yml") => Some(Self::OpenApi),
-            _ if name.to_ascii_lowercase().ends_with(".cdx.json") => Some(Self::Sbom),
+            _ if is_sbom(name) => Some(Self::Sbom),
             (_, "java" | "kt") if is_source => Some(Self::JavaSource),
             (_, "yaml" | "yml") => Some(Self::Yaml),
+            (_, "json") => Some(Self::Json),
             _ => None,
         }
     }
@@ -176,6 +181,8 @@ pub(crate) fn parse_files(
         ..options.clone()
     };
 
+    let context = ProjectContext::new(files);
+
     // A migration is judged with the constraints that the earlier migrations of its database have created.
     let mut ordered: Vec<(&String, &String)> = files.iter().collect();
     ordered.sort_by_cached_key(|(path, _)| migration_place(path).1);
@@ -187,7 +194,7 @@ pub(crate) fn parse_files(
             let constraints = databases.entry(migration_place(path).0).or_default();
             by_path.insert(
                 path,
-                subjects_of_file(kind, path, text, files, &options, constraints),
+                subjects_of_file(kind, path, text, &context, &options, constraints),
             );
         }
     }
@@ -202,7 +209,7 @@ pub(crate) fn parse_files(
             FileKind::OpenApi,
             "openapi.yaml",
             "openapi: 3.1.0",
-            files,
+            &context,
             &options,
             &mut Constraints::default(),
         ));
@@ -215,19 +222,18 @@ pub(crate) fn subjects_of_file(
     kind: FileKind,
     path: &str,
     text: &str,
-    files: &BTreeMap<String, String>,
+    context: &ProjectContext,
     options: &SourceOptions,
     constraints: &mut Constraints,
 ) -> Vec<Subject> {
     let name = options.name.as_deref().unwrap_or_default();
     let source = |is_flat| Source {
-        text: Arc::from(text),
-        document: 0,
-        prefix: String::new(),
         is_flat,
+        ..Source::new(text)
     };
     let parsed = match kind {
-        FileKind::Project => project(text, options.name.as_deref(), &source(true)),
+        FileKind::Project => project(path, options.name.as_deref(), &source(true), context),
+        FileKind::Procfile => Ok(Vec::new()),
         FileKind::Migration => Ok(vec![Subject::migration(
             name,
             &Migration {
@@ -248,32 +254,19 @@ pub(crate) fn subjects_of_file(
         }),
         FileKind::Archive if !text.starts_with('{') => Err((None, text.to_owned())),
         FileKind::Sbom | FileKind::Archive => sbom(name, &source(false)),
-        FileKind::Manifest => match manifests::read(files, path) {
-            Some(Ok(inventory)) => Ok(dependencies::subjects(name, inventory)),
-            Some(Err(error)) => Err(unreadable(&error)),
-            None => Ok(Vec::new()),
-        },
+        FileKind::Manifest => manifest(name, path, context),
         FileKind::Promotion => match document(text) {
             Ok(facts) if !facts.is_object() => Ok(Vec::new()),
             facts => Ok(vec![Subject::new(PROMOTION, name, facts)]),
         },
-        FileKind::Flyway => {
-            let project = files
-                .get(PROJECT_FILE)
-                .and_then(|text| Project::parse(text).ok());
-            Ok(vec![if project
-                .as_ref()
-                .is_some_and(Project::has_services_instead_of_a_database)
-            {
-                flyway::unexamined(name)
-            } else {
-                flyway::subject(name, path, text, constraints)
-            }])
-        }
+        FileKind::Flyway if context.is_for_a_service(path) => Ok(vec![flyway::unexamined(name)]),
+        FileKind::Flyway => Ok(vec![flyway::subject(name, path, text, constraints)]),
         // A file of platform resources can have the same name as a Spring configuration file.
         FileKind::Spring if !text.lines().any(|line| line.starts_with("kind:")) => {
+            let listed = resources::of_file(&source(false)).unwrap_or_default();
             let text = spring::mask_build_properties(text);
-            spring::of_file(path, &text).map(|all| Subject::spring(name, &text, all))
+            spring::of_file(path, &text)
+                .map(|all| [Subject::spring(name, &text, all), listed].concat())
         }
         FileKind::NacosDocument => {
             spring::of_nacos_document(path, text).map(|all| Subject::spring(name, text, all))
@@ -282,7 +275,7 @@ pub(crate) fn subjects_of_file(
             let subject = |facts| Subject::new(scheduled::KIND, name, Ok(facts));
             Ok(scheduled::facts(text).map(subject).into_iter().collect())
         }
-        FileKind::Spring | FileKind::Yaml => resources(&source(false)),
+        FileKind::Spring | FileKind::Yaml | FileKind::Json => resources::of_file(&source(false)),
     };
 
     let mut subjects = parsed.unwrap_or_else(|error| vec![Subject::new("File", name, Err(error))]);
@@ -309,56 +302,31 @@ pub(crate) fn document(text: &str) -> Result<Value, InputError> {
         return serde_json::from_str(text)
             .map_err(|error| (Some(error.line()), format!("invalid JSON: {error}")));
     }
-    serde_saphyr::from_str(text).map_err(|error| yaml_error(text, &error))
+    dujiang_yaml::parse_foreign(text).map_err(|error| invalid_yaml(&error))
 }
 
-/// Builds the subjects of one resource document. The API's defaults are applied first, so that rules see the same
-/// resource as in admission.
-fn resource(
-    kind: &str,
-    name: &str,
-    input: &Value,
+/// Builds the subjects of the applications in the project file at `path`, with the commands of the Procfile beside it.
+fn project(
+    path: &str,
+    name: Option<&str>,
     source: &Source,
+    context: &ProjectContext,
 ) -> Result<Vec<Subject>, InputError> {
-    let Some(kind) = KINDS.find(kind).filter(|found| {
-        RESOURCE_KINDS
-            .iter()
-            .any(|(kind, _)| *kind == found.info.kind)
-    }) else {
-        return Ok(Vec::new());
-    };
+    let invalid = |error: ParseError| (error.line, error.cause);
+    let procfile_path = format!("{}{PROCFILE}", directory_of(path));
+    let procfile = context.files.get(&procfile_path);
 
-    let document = kind
-        .decode(
-            &kind.scope_of(input).id_of(name),
-            input,
-            None,
-            Timestamp::UNIX_EPOCH,
-        )
-        .map_err(|error| (None, format!("{name}: {error}")))?;
-    let mut subjects = Subject::of_resource(&document, None);
-    for subject in subjects
-        .iter_mut()
-        .filter(|subject| subject.kind != "Migration")
-    {
-        let prefix = if subject.kind == "OpenApi" {
-            "spec.openapi"
-        } else {
-            &source.prefix
-        };
-        subject.source = Some(Source {
-            prefix: prefix.to_owned(),
-            ..source.clone()
-        });
-    }
-
-    Ok(subjects)
-}
-
-fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subject>, InputError> {
     let mut subjects = Vec::new();
-    for project in dujiang_release::applications::split(text).map_err(without_line_prefix)? {
+    for mut project in applications::split(source.text.as_str()).map_err(invalid)? {
+        let declared = project.template();
+        // A module's release does not contain the Procfile of the project's root.
+        if let Some(procfile) = procfile.filter(|_| project.module.is_none()) {
+            project.complete(Some(procfile), true).map_err(invalid)?;
+        }
+
         let mut template = project.template();
+        let has_procfile_command =
+            template.args != declared.args || template.processes != declared.processes;
         // The build of a Maven project supplies the command.
         let is_completed_by_build = template.command.is_empty() && template.processes.is_empty();
         if is_completed_by_build {
@@ -370,64 +338,44 @@ fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subjec
             Some(name) if !project.is_derived => name,
             _ => project.name.as_str(),
         };
-        subjects.extend(resource(
+        subjects.extend(resources::of_document(
             ApplicationSpec::KIND,
             name,
             &json!({"spec": spec}),
             source,
         )?);
 
-        if is_completed_by_build
-            && template.probe.is_none()
-            && let Some(Subject {
-                facts: Ok(facts), ..
-            }) = subjects.last_mut()
+        if let Some(Subject {
+            facts: Ok(facts), ..
+        }) = subjects.last_mut()
         {
-            facts["undecided_path"] = "spec.probe".into();
-            facts["gaps"] = json!(["the build chooses the readiness probe, and checks it"]);
+            if has_procfile_command {
+                facts["command_file"] = procfile_path.as_str().into();
+            }
+            if is_completed_by_build && template.probe.is_none() {
+                facts["undecided_path"] = "spec.probe".into();
+                facts["gaps"] = json!(["the build chooses the readiness probe, and checks it"]);
+            }
         }
     }
 
     Ok(subjects)
 }
 
-/// Builds the subjects of the platform resources in a YAML file. A file without such resources, such as a template, is
-/// ignored and not parsed.
-fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
-    let is_marker = |line: &str| {
-        let value = line
-            .strip_prefix("kind:")
-            .and_then(|rest| rest.split('#').next());
-        let kind = value.map(|value| value.trim().trim_matches(['"', '\'']));
-        RESOURCE_KINDS.iter().any(|(known, _)| Some(*known) == kind)
-    };
-    if !source.text.lines().any(is_marker) {
+/// Builds the subjects of the libraries that the manifest at `path` declares, apart from those that an SBOM lists.
+fn manifest(name: &str, path: &str, context: &ProjectContext) -> Result<Vec<Subject>, InputError> {
+    let Some(read) = manifests::read(context.files, path) else {
         return Ok(Vec::new());
-    }
+    };
 
-    let documents: Vec<Value> =
-        dujiang_yaml::parse_resources(&source.text).map_err(|error| invalid_yaml(&error))?;
-    let mut subjects = Vec::new();
-    for (index, document) in documents.iter().enumerate() {
-        let source = Source {
-            document: index,
-            ..source.clone()
-        };
-        let is_own = document["apiVersion"]
-            .as_str()
-            .is_none_or(|version| version.starts_with("dujiang/"));
-
-        if is_own && let Some(kind) = document["kind"].as_str() {
-            subjects.extend(resource(
-                kind,
-                document["metadata"]["name"].as_str().unwrap_or_default(),
-                document,
-                &source,
-            )?);
+    let mut inventory = read.map_err(|error| unreadable(&error))?;
+    if let Some(sbom) = context.sbom_for(path) {
+        manifests::subtract_sbom(path, &mut inventory, sbom);
+        if inventory.components.is_empty() && inventory.gaps.is_empty() {
+            return Ok(Vec::new());
         }
     }
-
-    Ok(subjects)
+    Ok(dependencies::subjects(name, inventory))
 }
 
 fn unreadable(error: &ReadError) -> InputError {
@@ -436,7 +384,7 @@ fn unreadable(error: &ReadError) -> InputError {
 
 fn sbom(name: &str, source: &Source) -> Result<Vec<Subject>, InputError> {
     let inventory =
-        cyclonedx::read(&document(&source.text)?).map_err(|error| unreadable(&error))?;
+        cyclonedx::read(&document(source.text.as_str())?).map_err(|error| unreadable(&error))?;
     let mut subjects = dependencies::subjects(name, inventory);
     for subject in &mut subjects {
         subject.source = Some(source.clone());

@@ -83,16 +83,18 @@ pub(crate) fn subject(
     }
 }
 
-/// The subject for a migration of a project that has no PostgreSQL database. It can neither fail nor pass.
+/// The subject for a migration in another dialect of SQL than PostgreSQL's. No standard is written for such a migration,
+/// so it can neither fail nor pass.
 pub(crate) fn unexamined(name: &str) -> Subject {
     let empty = Migration {
         version: 0,
         sql: String::new(),
     };
-    with_gap(
-        Subject::migration(name, &empty, &mut Constraints::default()),
-        "only the SQL of PostgreSQL is read",
-    )
+    let mut subject = Subject::migration(name, &empty, &mut Constraints::default());
+    if let Ok(facts) = &mut subject.facts {
+        facts["is_gap_allowed"] = json!(true);
+    }
+    with_gap(subject, "only the SQL of PostgreSQL is read")
 }
 
 fn with_gap(mut subject: Subject, gap: &str) -> Subject {

@@ -135,7 +135,7 @@ impl NacosExport {
 
         if let Some(text) = metadata {
             let parsed: Metadata =
-                serde_saphyr::from_str(&text).map_err(|_| ExportError::Damaged)?;
+                dujiang_yaml::parse_foreign(&text).map_err(|_| ExportError::Damaged)?;
             for item in parsed.metadata {
                 let name = key(&item.group, &item.data_id);
                 if !documents.contains_key(&name) {

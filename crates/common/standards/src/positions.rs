@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use serde_saphyr::granit_parser::{Event, Parser, Span};
 
@@ -39,6 +40,37 @@ impl Positions {
             .find_map(|path| self.0.get(path));
 
         span.cloned().unwrap_or_default()
+    }
+}
+
+/// The text of a file, with an index that all of the file's subjects share. Only a finding needs the index.
+#[derive(Debug)]
+pub(crate) struct IndexedText {
+    text: String,
+    /// The positions in each document, and the offset of each line end.
+    index: OnceLock<(Vec<Positions>, Vec<usize>)>,
+}
+
+impl IndexedText {
+    pub(crate) fn new(text: &str) -> Self {
+        Self {
+            text: text.to_owned(),
+            index: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// The line of `field` in the document with this index, counted from 1.
+    pub(crate) fn line_of(&self, document: usize, field: &str) -> Option<usize> {
+        let (documents, line_ends) = self.index.get_or_init(|| {
+            let line_ends = self.text.match_indices('\n').map(|(offset, _)| offset);
+            (Positions::of_documents(&self.text), line_ends.collect())
+        });
+        let start = documents.get(document)?.range(field).start;
+        Some(line_ends.partition_point(|end| *end < start) + 1)
     }
 }
 

@@ -8,7 +8,7 @@ use dujiang_service::isolated;
 use dujiang_types::{Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, WaiverSpec};
@@ -286,7 +286,6 @@ impl Rulebook {
             .map(|standard| (standard, false))
             .chain(own);
         let converted = serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined);
-        let locate = subject.locator();
 
         for ((id, spec), is_tenants) in all.filter(|((_, standard), _)| {
             standard.scope == subject.kind
@@ -331,22 +330,73 @@ impl Rulebook {
                     .push((subject.team.clone(), spec.category, outcome));
             }
 
-            for violation in violations.into_iter().take(VIOLATIONS_MAX) {
-                let line = violation.line.or_else(|| locate(&violation.path));
-                report.findings.push(Finding {
+            let gap = gap_finding(subject, &input, spec).filter(|_| violations.is_empty());
+            let violations = violations.iter().take(VIOLATIONS_MAX);
+            let found = violations.map(|violation| finding_of(violation, subject, &input, spec));
+            report
+                .findings
+                .extend(found.chain(gap).map(|finding| Finding {
                     standard: id.clone(),
                     level: spec.level,
                     enforcement: spec.enforcement,
-                    remedy: spec.remedy.clone(),
                     is_error,
-                    not_examined: violation.not_examined,
                     waiver: waiver.clone(),
-                    path: violation.path.chars().take(MESSAGE_CHARS_MAX).collect(),
-                    ..input_error(subject, line, &violation.message)
-                });
-            }
+                    ..finding
+                }));
         }
     }
+}
+
+/// Locates a violation in the file of `subject`, or in the Procfile that has supplied the command.
+fn finding_of(
+    violation: &Violation,
+    subject: &Subject,
+    input: &Value,
+    standard: &StandardSpec,
+) -> Finding {
+    let mut finding = Finding {
+        remedy: standard.remedy.clone(),
+        not_examined: violation.not_examined,
+        path: violation.path.chars().take(MESSAGE_CHARS_MAX).collect(),
+        ..input_error(subject, None, &violation.message)
+    };
+    match input["command_file"].as_str() {
+        Some(file) if violation.path == "spec.command" => finding.file = Some(file.to_owned()),
+        _ => finding.line = violation.line.or_else(|| subject.line_of(&violation.path)),
+    }
+    finding
+}
+
+/// The finding for a subject that was examined only in part. An enforced standard lets no such subject pass, and a
+/// library of unknown version passes under no standard.
+fn gap_finding(subject: &Subject, input: &Value, standard: &StandardSpec) -> Option<Finding> {
+    let is_required = standard.enforcement == Enforcement::Enforce || subject.kind == "Sbom";
+    if !is_required || input["is_partial"] != true || input["is_gap_allowed"] == true {
+        return None;
+    }
+
+    let (english, chinese) = match subject.kind.as_str() {
+        "Sbom" | "Licenses" => (
+            "Commit a lock file, or put a CycloneDX file named `*.cdx.json` into the project. Maven writes one with `mvn org.cyclonedx:cyclonedx-maven-plugin:makeAggregateBom -DoutputFormat=json -DoutputName=bom.cdx -DoutputDirectory=.`. For a release, name the file in `pipeline.sbom`. Or ask for a waiver.",
+            "提交锁文件，或在项目中放入名为 `*.cdx.json` 的 CycloneDX 文件。Maven 可用 `mvn org.cyclonedx:cyclonedx-maven-plugin:makeAggregateBom -DoutputFormat=json -DoutputName=bom.cdx -DoutputDirectory=.` 生成该文件。对于发布包，请在 `pipeline.sbom` 中指定该文件。也可以申请豁免。",
+        ),
+        "Vulnerabilities" => (
+            "List all libraries in a lock file or an SBOM, and supply advisories with `dujiang standards import-osv` or `--osv`. Or ask for a waiver.",
+            "在锁文件或 SBOM 中列出所有库，并用 `dujiang standards import-osv` 或 `--osv` 提供漏洞公告。也可以申请豁免。",
+        ),
+        _ => (
+            "Write that part in a form that can be checked, such as plain SQL, or ask for a waiver.",
+            "将该部分改写为可检查的形式（如普通 SQL），或申请豁免。",
+        ),
+    };
+    let gap = input["gaps"][0].as_str();
+    Some(Finding {
+        remedy: LocalizedText {
+            en: english.to_owned(),
+            zh: chinese.to_owned(),
+        },
+        ..input_error(subject, None, gap.unwrap_or("a part is not understood"))
+    })
 }
 
 /// The outcome of one check. A waiver turns a violation into a pass, but never turns "not examined" into a pass.

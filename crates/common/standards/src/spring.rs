@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::input_error::{InputError, yaml_error};
+use crate::input_error::{InputError, invalid_yaml};
 
 /// The kind of subject for Spring's configuration.
 pub(crate) const KIND: &str = "SpringConfig";
@@ -112,6 +112,8 @@ fn facts(path: &str, properties: &[Property]) -> Value {
         "imports": imports,
         "is_partial": !gaps.is_empty(),
         "gaps": gaps,
+        // An import is no part of the file. Stored documents have their own check.
+        "is_gap_allowed": true,
     })
 }
 
@@ -122,7 +124,7 @@ pub(crate) fn of_file(path: &str, text: &str) -> Result<Vec<Value>, InputError> 
     }
 
     let documents: Vec<Value> =
-        serde_saphyr::from_multiple(text).map_err(|error| yaml_error(text, &error))?;
+        dujiang_yaml::parse_foreign_documents(text).map_err(|error| invalid_yaml(&error))?;
     Ok(documents
         .iter()
         .map(|document| facts(path, &flatten(document)))

@@ -11,7 +11,7 @@ use dujiang_types::Scope;
 use serde_json::{Value, json};
 
 use crate::input_error::InputError;
-use crate::positions::{Positions, line_at};
+use crate::positions::IndexedText;
 use crate::{openapi, scheduled, spring, sql};
 
 /// The resource kinds that standards can have as their scope, with their plurals.
@@ -70,7 +70,7 @@ pub struct Subject {
 /// The YAML or JSON text from which a checked resource or document was read, kept to find the line of each finding.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
-    pub(crate) text: Arc<str>,
+    pub(crate) text: Arc<IndexedText>,
     /// The index of the subject's document within the text, which can hold several YAML documents.
     pub(crate) document: usize,
     /// The path at which the subject lies within the document, such as `spec.openapi`. This prefix is put before the
@@ -78,6 +78,18 @@ pub(crate) struct Source {
     pub(crate) prefix: String,
     /// Whether the file has the spec's fields without an enclosing `spec` key, as the project file does.
     pub(crate) is_flat: bool,
+}
+
+impl Source {
+    /// The first document of `text`, as a whole.
+    pub(crate) fn new(text: &str) -> Self {
+        Self {
+            text: Arc::new(IndexedText::new(text)),
+            document: 0,
+            prefix: String::new(),
+            is_flat: false,
+        }
+    }
 }
 
 impl Subject {
@@ -121,13 +133,11 @@ impl Subject {
 
     /// One subject for the facts of each document in the Spring configuration `text`.
     pub(crate) fn spring(name: &str, text: &str, documents: Vec<Value>) -> Vec<Self> {
-        let text = Arc::from(text);
+        let source = Source::new(text);
         let located = |(document, facts)| Self {
             source: Some(Source {
-                text: Arc::clone(&text),
                 document,
-                prefix: String::new(),
-                is_flat: false,
+                ..source.clone()
             }),
             ..Self::new(spring::KIND, name, Ok(facts))
         };
@@ -218,28 +228,15 @@ impl Subject {
             .collect()
     }
 
-    /// Returns a function that finds the line in the subject's source text for a field path that a rule reports.
-    pub(crate) fn locator(&self) -> impl Fn(&str) -> Option<usize> + '_ {
-        let positions = std::cell::OnceCell::new();
-        move |path| {
-            let Source {
-                text,
-                document,
-                prefix,
-                is_flat,
-            } = self.source.as_ref()?;
-            let path = if *is_flat {
-                path.strip_prefix("spec").unwrap_or(path)
-            } else {
-                path
-            };
-            let path = path.trim_start_matches('.');
+    /// The line in the subject's source text for a field `path` that a rule reports.
+    pub(crate) fn line_of(&self, path: &str) -> Option<usize> {
+        let source = self.source.as_ref()?;
+        let path = match path.strip_prefix("spec") {
+            Some(rest) if source.is_flat => rest,
+            _ => path,
+        };
 
-            let range = positions
-                .get_or_init(|| Positions::of_documents(text))
-                .get(*document)?
-                .range(format!("{prefix}.{path}").trim_matches('.'));
-            Some(line_at(text, range.start))
-        }
+        let path = format!("{}.{}", source.prefix, path.trim_start_matches('.'));
+        source.text.line_of(source.document, path.trim_matches('.'))
     }
 }

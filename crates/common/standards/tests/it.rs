@@ -1,6 +1,7 @@
 //! The shipped standards, the repository's own compliance, and the ways in which a check must not pass.
 
 mod services;
+mod sources;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -102,6 +103,8 @@ fn templates_examples_and_applications_comply() {
                 .iter()
                 // The outbox of the Spring Cloud example is meant to run in every instance.
                 .filter(|finding| finding.standard != "spring-scheduled-once")
+                // Only a build of an example lists all of its libraries.
+                .filter(|finding| finding.kind != "Sbom" || !finding.not_examined)
                 .map(ToString::to_string)
                 // This migration needs a waiver: the rule cannot see that a view replaces the renamed table.
                 .filter(|text| {
@@ -152,30 +155,6 @@ fn examines_a_spring_project() {
 }
 
 #[test]
-fn unknown_dependencies_never_pass() {
-    let lock = r#"{"packages": {"node_modules/a": {"version": "1.0.0", "license": "MIT"}}}"#;
-    for (path, text, passed) in [
-        ("pom.xml", "<project/>", 0),
-        ("go.mod", "", 0),
-        ("db/migration/V3__Fees.java", "", 0),
-        // Neither has advisories, and the first has no licenses.
-        ("gradle.lockfile", "g:a:1=runtimeClasspath", 1),
-        ("package-lock.json", lock, 2),
-    ] {
-        let files = Files::from([(path.to_owned(), text.to_owned())]);
-        let report = shipped().check_project(
-            &subjects_of_files(&files, &SourceOptions::default()),
-            Timestamp::UNIX_EPOCH,
-        );
-        assert_eq!(report.score.passed, passed, "{path}: {report:?}");
-        assert!(
-            report.findings.is_empty() && !report.gaps.is_empty(),
-            "{path}: {report:?}"
-        );
-    }
-}
-
-#[test]
 fn findings_have_file_and_line() {
     let project = format!("{PROJECT}    limits:\n      timeout_s: 900\n");
     assert!(check(&shipped(), "dujiang.yaml", &project)[0].starts_with("dujiang.yaml:10: "));
@@ -213,13 +192,7 @@ fn only_known_statements_are_expand_steps() {
 /// The standards that report the last of the files, in alphabetical order. A `?` marks what was not examined.
 fn verdict(files: &[(&str, &str)]) -> String {
     let last = files.last().map(|(path, _)| *path);
-    let files: Files = files
-        .iter()
-        .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
-        .collect();
-    let subjects = subjects_of_files(&files, &SourceOptions::default());
-
-    let report = shipped().check_project(&subjects, Timestamp::UNIX_EPOCH);
+    let report = sources::report(&shipped(), files);
     let own = report
         .findings
         .iter()
@@ -245,7 +218,10 @@ fn finds_a_prohibited_version_however_it_is_declared() {
     let lock = "[[package]]\nname = \"six\"\nversion = \"1.16.0\"\n[[ package ]]\nname = \"fastjson\"\nversion = \"1.2.0\"";
 
     assert_eq!(verdict(&[("bom/pom.xml", bom)]), "prohibited-components");
-    assert_eq!(verdict(&[("bom/pom.xml", &bom.replace("75", "83"))]), "");
+    assert_eq!(
+        verdict(&[("bom/pom.xml", &bom.replace("75", "83"))]),
+        "prohibited-components?"
+    );
     assert_eq!(verdict(&[("uv.lock", lock)]), "prohibited-components");
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use crate::project::{ParseError, Project, yaml_error};
+use crate::project::{ParseError, Project};
 
 const APPLICATIONS_MAX: usize = 64;
 /// The fields that all applications share, because the project is built once and in one environment.
@@ -52,7 +52,7 @@ pub fn parse(
 /// Returns the applications like [`parse`], but does not check that each application has something to run.
 pub fn split(text: &str) -> Result<Vec<Project>, ParseError> {
     let mut root = Project::parse(text)?;
-    let fields = dujiang_yaml::parse(text).map_err(|error| yaml_error(&error))?;
+    let fields = dujiang_yaml::parse(text)?;
     root.set_document(fields);
     if root.applications.is_empty() {
         return Ok(vec![root]);
@@ -60,7 +60,7 @@ pub fn split(text: &str) -> Result<Vec<Project>, ParseError> {
 
     let names: BTreeSet<_> = root.applications.iter().map(|entry| &entry.name).collect();
     if names.len() < root.applications.len() || names.len() > APPLICATIONS_MAX {
-        return Err((None, ListError::Names.to_string()));
+        return Err(ParseError::without_line(&ListError::Names));
     }
 
     let entries = root.document.remove("applications").unwrap_or_default();
@@ -73,7 +73,10 @@ pub fn split(text: &str) -> Result<Vec<Project>, ParseError> {
         {
             let name = entry.name.to_string();
             let field = pointer[1..].replace('/', ".");
-            return Err((None, ListError::SharedField { name, field }.to_string()));
+            return Err(ParseError::without_line(&ListError::SharedField {
+                name,
+                field,
+            }));
         }
 
         entry.set_document(fields.as_object().cloned().unwrap_or_default());
@@ -172,7 +175,7 @@ mod tests {
             ),
         ] {
             let text = format!("name: shop\napplications: [{entries}]");
-            let (_, error) = parse(&text, None, false).unwrap_err();
+            let error = parse(&text, None, false).unwrap_err().cause;
             assert!(error.contains(cause), "{error}");
         }
     }

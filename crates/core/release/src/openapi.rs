@@ -87,7 +87,7 @@ fn percent_decode(text: &str) -> Option<String> {
 fn parse(text: &str) -> Option<Value> {
     serde_json::from_str(text)
         .ok()
-        .or_else(|| serde_saphyr::from_str(text).ok())
+        .or_else(|| dujiang_yaml::parse_foreign(text).ok())
 }
 
 /// Rewrites the `$ref` values in the included OpenAPI file at the path `base`, so that they are relative to the main

@@ -1,6 +1,7 @@
 //! A project's `dujiang.yaml`: the application that it describes, and the steps that build it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::instances::InstanceTemplate;
@@ -35,8 +36,41 @@ pub const BUILD_STEP: &str = "build";
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
 
-/// Why a `dujiang.yaml` is invalid: the line number, if it is known, and the cause.
-pub type ParseError = (Option<usize>, String);
+/// Why a `dujiang.yaml` is invalid.
+#[derive(Debug, thiserror::Error)]
+pub struct ParseError {
+    /// The line of the mistake, counted from 1, if it is known.
+    pub line: Option<usize>,
+    /// The cause and the remedy, without the line.
+    pub cause: String,
+}
+
+impl ParseError {
+    pub(crate) fn without_line(cause: &impl fmt::Display) -> Self {
+        Self {
+            line: None,
+            cause: cause.to_string(),
+        }
+    }
+}
+
+impl From<dujiang_yaml::Error> for ParseError {
+    fn from(error: dujiang_yaml::Error) -> Self {
+        Self {
+            line: Some(error.line),
+            cause: error.message,
+        }
+    }
+}
+
+impl fmt::Display for ParseError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            Some(line) => write!(formatter, "line {line}: {}", self.cause),
+            None => formatter.write_str(&self.cause),
+        }
+    }
+}
 
 /// Why a project's `dujiang.yaml` is invalid although it could be parsed, such as a duplicate step name or a missing
 /// command.
@@ -185,15 +219,15 @@ impl Project {
 
         // Only a build can find the command of a Java application.
         if project.needs_java_command() {
-            return Err((None, DefinitionError::NoCommand.to_string()));
+            return Err(ParseError::without_line(&DefinitionError::NoCommand));
         }
         Ok(project)
     }
 
     /// Creates a project from the fields of a `dujiang.yaml` with one application, and validates the project.
     pub fn from_document(document: Map<String, Value>) -> Result<Self, ParseError> {
-        let mut project =
-            Self::parse(&json!(document).to_string()).map_err(|(_, cause)| (None, cause))?;
+        let mut project = Self::parse(&json!(document).to_string())
+            .map_err(|error| ParseError::without_line(&error.cause))?;
         project.document = document;
         project.is_derived = true;
         Ok(project)
@@ -232,7 +266,7 @@ impl Project {
     /// become Java applications. Fails if there is nothing to run.
     pub fn complete(&mut self, procfile: Option<&str>, has_pom: bool) -> Result<(), ParseError> {
         let commands = procfile::parse(procfile.unwrap_or_default())
-            .map_err(|error| (None, error.to_string()))?;
+            .map_err(|error| ParseError::without_line(&error))?;
 
         for (name, command) in commands {
             let declared = if name == WEB {
@@ -257,32 +291,25 @@ impl Project {
             java.archive.is_some() || java.opentelemetry || !java.options.is_empty()
         };
         if self.java.as_ref().is_some_and(affects_command) {
-            return Err((None, DefinitionError::UnusedJavaSettings.to_string()));
+            return Err(ParseError::without_line(
+                &DefinitionError::UnusedJavaSettings,
+            ));
         }
         if has_no_command {
-            return Err((None, DefinitionError::NoCommand.to_string()));
+            return Err(ParseError::without_line(&DefinitionError::NoCommand));
         }
         Ok(())
     }
 
-    /// Parses and validates the text of a `dujiang.yaml`, without considering a Procfile. The error has the line
-    /// number, if it is known, and the cause.
+    /// Parses and validates the text of a `dujiang.yaml`, without considering a Procfile.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         // A stored release must stay readable, so only `applications::split` refuses valid YAML with a typing mistake.
-        let project: Self = serde_saphyr::from_str(text)
-            .map_err(|error| yaml_error(&dujiang_yaml::Error::explain(text, &error)))?;
+        let project: Self = dujiang_yaml::parse_foreign(text)?;
 
         project
             .validate()
-            .map_err(|error| (None, error.to_string()))?;
+            .map_err(|error| ParseError::without_line(&error))?;
         Ok(project)
-    }
-
-    /// Whether the project uses a service, such as MariaDB, and none of its applications has a PostgreSQL database.
-    pub fn has_services_instead_of_a_database(&self) -> bool {
-        let all = || std::iter::once(self).chain(&self.applications);
-        all().any(|project| !project.uses.is_empty())
-            && all().all(|project| project.database.is_none())
     }
 
     fn validate(&self) -> Result<(), DefinitionError> {
@@ -410,10 +437,6 @@ impl Project {
     }
 }
 
-pub(crate) fn yaml_error(error: &dujiang_yaml::Error) -> ParseError {
-    (Some(error.line), error.to_string())
-}
-
 /// The JSON spec from which a new application starts, with one instance and no routes. [`with_fields`] then adds the
 /// project's fields, and the server fills in the data centers.
 pub fn initial_spec() -> Value {
@@ -488,7 +511,9 @@ mod tests {
             ("database: {extension: [citext]}", "unknown field"),
             ("pipelines: {}", "unknown field"),
         ] {
-            let (_, error) = Project::parse(&format!("name: a\ncommand: [a]\n{text}")).unwrap_err();
+            let error = Project::parse(&format!("name: a\ncommand: [a]\n{text}"))
+                .unwrap_err()
+                .cause;
             assert!(error.contains(cause), "{error}");
         }
     }

@@ -32,6 +32,7 @@ pub mod units_file;
 pub mod validation;
 pub mod version;
 pub mod versioned_secret;
+pub mod wrong_type;
 
 pub use duration::{DurationError, parse_duration};
 pub use error::{Code, ErrorCode, Problem};

@@ -9,6 +9,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::excerpt::shorten;
+use crate::wrong_type;
 
 /// Why text is not an HTTP or HTTPS URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +44,7 @@ impl FieldError {
         }
     }
 
-    /// Converts a deserialization error in the value at `path`, with a suggestion for an unknown field or variant.
+    /// Converts a deserialization error in the value at `path`, with a remedy for a wrong type or an unknown name.
     pub fn from_serde(path: &str, error: &serde_path_to_error::Error<serde_json::Error>) -> Self {
         // serde's format: unknown field `NAME`, expected one of `VALID`, ...
         let cause = error.inner().to_string();
@@ -55,7 +56,7 @@ impl FieldError {
 
         Self::new(
             format!("{path}.{}", error.path()).trim_matches('.'),
-            cause + &hint,
+            wrong_type::explain(&cause).unwrap_or(cause) + &hint,
         )
     }
 }

@@ -7,6 +7,7 @@ mod error;
 mod mistakes;
 mod scalars;
 
+use dujiang_types::wrong_type;
 use serde::de::DeserializeOwned;
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{MessageFormatter as _, UserMessageFormatter};
@@ -14,11 +15,19 @@ use serde_saphyr::{MessageFormatter as _, UserMessageFormatter};
 pub use error::Error;
 pub use scalars::{Scalar, scalars};
 
-/// The maximum number of documents in a file of resources.
+/// The maximum number of documents in a file.
 const DOCUMENTS_MAX: usize = 10_000;
 
 /// Parts of the parser's messages, each with a message that names the usual cause.
-const REMEDIES: [(&str, &str); 6] = [
+const REMEDIES: [(&str, &str); 8] = [
+    (
+        "duplicate mapping key",
+        "the key occurs twice; remove one of the two, or check the indentation",
+    ),
+    (
+        "only single YAML document",
+        "the file has several documents; remove the line `---` between them",
+    ),
     (
         "simple key expected",
         "the line lacks a colon and a space after its key",
@@ -45,62 +54,80 @@ const REMEDIES: [(&str, &str); 6] = [
     ),
 ];
 
+/// The parser's options for every file.
+fn options(has_strict_booleans: bool) -> serde_saphyr::Options {
+    serde_saphyr::options! {
+        strict_booleans: has_strict_booleans,
+        // One anchor may serve any number of aliases, as in a mapping's rules. The limit on nodes bounds their expansion.
+        budget: serde_saphyr::budget! { max_documents: DOCUMENTS_MAX, enforce_alias_anchor_ratio: false },
+    }
+}
+
 /// Parses a file with one document in a format of Dujiang's own, such as `dujiang.yaml`.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    // One anchor may serve any number of aliases, as in a mapping's rules. The limit on nodes bounds their expansion.
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
-    };
-    checked(text, serde_saphyr::from_str_with_options(text, options))
+    without_mistakes(text, parse_foreign(text)?)
 }
 
 /// Parses a file of resources, which has up to 10,000 documents. Only `true` and `false` are booleans.
 pub fn parse_resources<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Error> {
-    let options = serde_saphyr::options! {
-        strict_booleans: true,
-        budget: serde_saphyr::budget! { max_documents: DOCUMENTS_MAX, enforce_alias_anchor_ratio: false },
-    };
-    checked(
-        text,
-        serde_saphyr::from_multiple_with_options(text, options),
-    )
+    let documents = serde_saphyr::from_multiple_with_options(text, options(true))
+        .map_err(|error| explain(text, &error))?;
+    without_mistakes(text, documents)
 }
 
-/// Explains the parser's error, and refuses a text that the parser has accepted but misunderstood.
-fn checked<T>(text: &str, parsed: Result<T, serde_saphyr::Error>) -> Result<T, Error> {
-    match parsed {
-        Ok(value) => mistakes::in_valid_part(text).next().map_or(Ok(value), Err),
-        Err(error) => Err(Error::explain(text, &error)),
+/// Parses one document that must be accepted whenever it is valid YAML, such as a file of another program.
+pub fn parse_foreign<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    serde_saphyr::from_str_with_options(text, options(false)).map_err(|error| explain(text, &error))
+}
+
+/// Does what [`parse_foreign`] does, for a file with any number of documents.
+pub fn parse_foreign_documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Error> {
+    serde_saphyr::from_multiple_with_options(text, options(false))
+        .map_err(|error| explain(text, &error))
+}
+
+/// Refuses a text that the parser has accepted but misunderstood.
+fn without_mistakes<T>(text: &str, value: T) -> Result<T, Error> {
+    mistakes::in_valid_part(text).next().map_or(Ok(value), Err)
+}
+
+/// Explains an error of the parser for `text`.
+fn explain(text: &str, error: &serde_saphyr::Error) -> Error {
+    let mut error = error.without_snippet();
+    let characters = error.location().map_or(0, |place| place.span().offset());
+    let offset = text
+        .char_indices()
+        .nth(usize::try_from(characters).unwrap_or(usize::MAX))
+        .map_or(text.len(), |(offset, _)| offset);
+
+    while let serde_saphyr::Error::AliasError { error: cause, .. } = error {
+        error = cause.without_snippet();
     }
-}
-
-impl Error {
-    /// Explains an error of the parser for `text`. Call the parser yourself, and then this function, for a text that
-    /// must be accepted whenever it is valid YAML, such as the configuration of another program.
-    pub fn explain(text: &str, error: &serde_saphyr::Error) -> Self {
-        let mut error = error.without_snippet();
-        let characters = error.location().map_or(0, |place| place.span().offset());
-        let offset = text
-            .char_indices()
-            .nth(usize::try_from(characters).unwrap_or(usize::MAX))
-            .map_or(text.len(), |(offset, _)| offset);
-
-        while let serde_saphyr::Error::AliasError { error: cause, .. } = error {
-            error = cause.without_snippet();
+    let message = match error {
+        serde_saphyr::Error::Budget { breach, .. } => {
+            return Error::at(text, offset, exceeded_limit(breach));
         }
-        let message = match error {
-            serde_saphyr::Error::Budget { breach, .. } => {
-                return Self::at(text, offset, exceeded_limit(breach));
-            }
-            serde_saphyr::Error::NullIntoString { .. } => missing_value(text, offset),
-            _ => {
-                let message = UserMessageFormatter.format_message(error);
-                let known = REMEDIES.iter().find(|(part, _)| message.contains(part));
-                known.map_or(&*message, |(_, better)| *better).to_owned()
-            }
-        };
-        mistakes::near(text, offset).unwrap_or_else(|| Self::at(text, offset, message))
+        _ if text[offset..].starts_with("```") => {
+            "the line is a fence of Markdown; remove the line".to_owned()
+        }
+        serde_saphyr::Error::NullIntoString { .. } => missing_value(text, offset),
+        _ => with_remedy(&UserMessageFormatter.format_message(error)),
+    };
+    mistakes::near(text, offset).unwrap_or_else(|| Error::at(text, offset, message))
+}
+
+/// Rewrites a message of the parser, if its usual cause is known.
+fn with_remedy(message: &str) -> String {
+    let expected = message
+        .strip_prefix("expected ")
+        .or(message.strip_prefix("invalid "));
+    if let Some(remedy) = expected.and_then(wrong_type::remedy) {
+        return format!("the value does not fit here; {remedy}");
     }
+
+    let known = REMEDIES.iter().find(|(part, _)| message.contains(part));
+    wrong_type::explain(message)
+        .unwrap_or_else(|| known.map_or(message, |(_, better)| *better).to_owned())
 }
 
 fn exceeded_limit(breach: &BudgetBreach) -> String {
@@ -152,6 +179,10 @@ mod tests {
             ("env:\n  A: \"C:\\dir\"\n", 2, "single quotes"),
             ("env:\n  A: @a\n", 2, "in quotes"),
             ("env:\n  A: *.a\n", 2, "`*`"),
+            ("env:\n  A: {NAME}\n", 2, "write a text in quotes"),
+            ("env: [a]\n", 1, "write keys"),
+            ("env:\n  A: a\n  A: b\n", 3, "occurs twice"),
+            ("```yaml\nenv: {}\n```\n", 1, "Markdown"),
             (
                 "env:\n  A: a\n  timing： patient\n  B: b\n",
                 3,
@@ -178,6 +209,19 @@ mod tests {
     }
 
     #[test]
+    fn says_what_to_write_for_a_wrong_type() {
+        for (error, remedy) in [
+            (parse::<u16>("two").unwrap_err(), "from 0 to 65535"),
+            (parse::<u16>("70000").unwrap_err(), "from 0 to 65535"),
+            (parse::<f64>("1,5").unwrap_err(), "write a number"),
+            (parse::<bool>("maybe").unwrap_err(), "true or false"),
+            (parse::<Vec<u8>>("a: 1").unwrap_err(), "write a list"),
+        ] {
+            assert!(error.message.contains(remedy), "{error}");
+        }
+    }
+
+    #[test]
     fn leaves_values_and_comments_alone() {
         let text = "# 注意：!x\nenv:\n  A: 备注：甲\u{3000}乙!\n  B: '!N'\n  C: |\n    Note：a\n    \u{3000}b: c\n  D: !!str 1\n  E: “三农”\n  F: a，b\n";
         let sections: Sections = parse(text).unwrap();
@@ -199,6 +243,8 @@ mod tests {
     fn expands_many_aliases_within_the_limit_on_nodes() {
         let rules = format!("- &rule [a]\n{}", "- *rule\n".repeat(1000));
         assert_eq!(parse::<Vec<Value>>(&rules).unwrap().len(), 1001);
+        assert!(parse_foreign::<Value>(&rules).is_ok());
+        assert!(parse_foreign_documents::<Value>(&rules).is_ok());
 
         let large = format!("- &rule [{}]\n", "a, ".repeat(1000));
         assert!(parse::<Value>(&(large + &"- *rule\n".repeat(2000))).is_err());

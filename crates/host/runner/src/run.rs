@@ -369,10 +369,10 @@ impl Run<'_> {
         let procfile = read_procfile(&self.project_dir)?;
         let has_pom = self.project_dir.join(POM_FILE).is_file();
 
-        applications::parse(&text, procfile.as_deref(), has_pom).map_err(|(_, cause)| {
+        applications::parse(&text, procfile.as_deref(), has_pom).map_err(|error| {
             RunError::InvalidProject {
                 file: PROJECT_FILE,
-                cause,
+                cause: error.to_string(),
             }
         })
     }

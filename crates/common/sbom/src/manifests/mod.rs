@@ -9,7 +9,7 @@ mod overrides;
 mod pip;
 mod toml;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use npm::read_lock as read_npm_lock;
 pub use pip::read_metadata as read_python_metadata;
@@ -100,7 +100,19 @@ pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inven
             &enclosing(files, path, "gradle.properties"),
         )),
         Manifest::GradleProperties => return None,
-        Manifest::GradleCatalog => toml::read_gradle_catalog(text),
+        Manifest::GradleCatalog => toml::read_gradle_catalog(text).map(|mut catalog| {
+            // A catalog only offers versions. Each build script that uses the catalog has its own gap until it is locked.
+            if files
+                .keys()
+                .any(|path| Manifest::of(path) == Some(Manifest::GradleLock))
+            {
+                catalog.gaps.clear();
+                catalog
+                    .components
+                    .retain(|library| library.version.is_some());
+            }
+            catalog
+        }),
         Manifest::GradleLock => gradle::read_lock(text),
         Manifest::NpmPackage => npm::read_package(text),
         Manifest::NpmLock => npm::read_lock(text),
@@ -124,6 +136,63 @@ pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inven
             Some(Ok(Inventory::incomplete(components, &gap)))
         }
         (declared, _) => Some(declared),
+    }
+}
+
+/// Reduces what the manifest at `path` has `declared` to the libraries that `sbom` does not list, such as a version that
+/// the manifest pins but never uses. An SBOM that contradicts the manifest is outdated, and changes nothing but the gap.
+pub fn subtract_sbom(path: &str, declared: &mut Inventory, sbom: &Inventory) {
+    let manifest = Manifest::of(path);
+    let ecosystem = manifest.and_then(Manifest::ecosystem);
+    let name_of = |library: &Component| match ecosystem {
+        Some(ecosystem) => ecosystem.normalize(&library.name),
+        None => library.name.clone(),
+    };
+
+    let mut listed = BTreeMap::<String, BTreeSet<&str>>::new();
+    for library in &sbom.components {
+        if library.ecosystem == ecosystem {
+            let versions = listed.entry(name_of(library)).or_default();
+            versions.extend(library.version.as_deref());
+        }
+    }
+    let is_complete = declared.gaps.is_empty()
+        && declared
+            .components
+            .iter()
+            .all(|library| library.version.is_some());
+    if listed.is_empty() || is_complete {
+        return;
+    }
+
+    let is_listed = |library: &Component| {
+        let version = library.version.as_deref();
+        listed
+            .get(&name_of(library))
+            .is_some_and(|versions| version.is_none_or(|version| versions.contains(version)))
+    };
+    // Maven's profiles can declare several versions of one library, and Gradle may choose a newer version.
+    let found = declared
+        .components
+        .iter()
+        .filter(|library| is_listed(library));
+    let matched: BTreeSet<String> = found.map(name_of).collect();
+    let is_gradle = ecosystem == Some(Ecosystem::Maven) && manifest != Some(Manifest::Pom);
+    let outdated = declared.components.iter().find(|library| {
+        let name = name_of(library);
+        let must_match = library.version.is_none() || (!is_gradle && listed.contains_key(&name));
+        must_match && !matched.contains(&name)
+    });
+
+    if let Some(library) = outdated {
+        let gap = format!(
+            "the SBOM does not match the dependency {}; write it again",
+            library.name
+        );
+        declared.gaps = [gap].into();
+    } else {
+        declared.gaps.clear();
+        declared.components.retain(|library| !is_listed(library));
     }
 }
 

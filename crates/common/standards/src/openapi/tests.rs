@@ -83,7 +83,7 @@ const OPERATIONS: &str = "
 ";
 
 fn rows(table: &str) -> Vec<Value> {
-    serde_saphyr::from_str(table).unwrap()
+    dujiang_yaml::parse_foreign(table).unwrap()
 }
 
 fn with_operation(operation: &Value) -> Value {
@@ -208,7 +208,7 @@ paths:
 
 #[test]
 fn swagger_has_the_facts_of_its_openapi_form() {
-    let parse = |text: &str| serde_saphyr::from_str::<Value>(text).unwrap();
+    let parse = |text: &str| dujiang_yaml::parse_foreign::<Value>(text).unwrap();
     let swagger = parse(SWAGGER);
     let openapi = parse(SWAGGER_IN_OPENAPI);
 

@@ -1,27 +1,40 @@
 //! Checks of projects that keep their data in a service.
 
-use dujiang_standards::{Files, SourceOptions, subjects_of_files};
-use jiff::Timestamp;
-
+use super::sources::report;
 use super::{PROJECT, shipped};
 
 #[test]
-fn migration_for_a_service_is_not_read_as_postgresql() {
-    let sql =
-        "CREATE TABLE vets (id INT(4) UNSIGNED NOT NULL AUTO_INCREMENT, INDEX(id)) engine=InnoDB;";
-    let is_unreadable = |bindings: &str| {
-        let files = Files::from([
-            ("dujiang.yaml".to_owned(), format!("{PROJECT}{bindings}")),
-            ("db/migration/V1__vets.sql".to_owned(), sql.to_owned()),
-        ]);
-        let subjects = subjects_of_files(&files, &SourceOptions::default());
-        let report = shipped().check_project(&subjects, Timestamp::UNIX_EPOCH);
-        report
-            .findings
-            .iter()
-            .any(|finding| finding.to_string().contains("invalid SQL"))
-    };
+fn only_a_migration_for_a_service_is_not_read_as_postgresql() {
+    const OWN: &str = "spring.datasource.url=jdbc:mysql://db/vets";
+    const OUTSIDE: &str = "spring.datasource.url=jdbc:postgresql://db/vets";
+    const MODULES: &str = "applications: [{name: a, module: a, uses: {vets: mariadb}}, {name: b, module: b, database: true}]";
 
-    assert!(!is_unreadable("uses: { vets: mariadb }\n"));
-    assert!(is_unreadable("uses: { events: kafka }\ndatabase: true\n"));
+    for (bindings, properties, module, is_read) in [
+        ("uses: {vets: mariadb}", "", "", false),
+        ("uses: {vets: mariadb, events: kafka}", OWN, "", false),
+        ("uses: {vets: tidb}", OWN, "", false),
+        ("uses: {vets: null}", OWN, "", false),
+        (MODULES, "", "a/", false),
+        (MODULES, "", "b/", true),
+        ("uses: {events: kafka}", "", "", true),
+        ("uses: {events: kafka}", OUTSIDE, "", true),
+        ("uses: {events: kafka}", "url=jdbc:h2:mem:test", "", true),
+        ("uses: {jobs: redis, search: null}", "", "", true),
+        ("uses: {vets: mariadb}", OUTSIDE, "", true),
+        ("uses: {vets: mariadb}\ndatabase: true", "", "", true),
+    ] {
+        let project = format!("{PROJECT}{bindings}");
+        let migration = format!("{module}db/migration/V1__vets.sql");
+        let files = [
+            ("dujiang.yaml", project.as_str()),
+            ("application.properties", properties),
+            (&migration, "DROP TABLE vets;"),
+        ];
+
+        let findings = report(&shipped(), &files).findings;
+        let is_found = findings
+            .iter()
+            .any(|finding| finding.standard == "sql-expand-contract");
+        assert_eq!(is_found, is_read, "{files:?}: {findings:?}");
+    }
 }

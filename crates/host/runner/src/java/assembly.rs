@@ -10,7 +10,7 @@ use std::{fs, io, slice};
 use dujiang_artifact::{digest_of_inputs, read_text, sha256};
 use dujiang_release::java::{JAVA_DIR, heap_percent};
 use dujiang_release::procfile::PROCFILE;
-use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_release::project::{PROJECT_FILE, ParseError, Project};
 use dujiang_service::files;
 use dujiang_service::text_file;
 use serde_json::{Map, Value, json};
@@ -112,9 +112,9 @@ impl Assembler<'_> {
             None => return Err(JavaError::NotExecutable { name }.into()),
         }
 
-        let invalid = |(_, cause)| RunError::InvalidProject {
+        let invalid = |error: ParseError| RunError::InvalidProject {
             file: PROJECT_FILE,
-            cause,
+            cause: error.cause,
         };
         let mut derived =
             Project::from_document(derive_fields(project, &command, &packaged, defaults))

@@ -210,7 +210,7 @@ impl CreateArgs {
         let read = |path: &PathBuf| {
             let source = dujiang_standards::read_openapi(path).map_err(Failure::usage)?;
             serde_json::from_str(&source)
-                .or_else(|_| serde_saphyr::from_str::<Value>(&source))
+                .or_else(|_| dujiang_yaml::parse_foreign::<Value>(&source))
                 .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
         };
         Ok(ApiSpec {

@@ -116,5 +116,5 @@ pub(crate) fn read_all(dir: &Path) -> Result<Vec<Project>, Failure> {
         files::if_exists(text_file::read(&procfile)).map_err(Failure::file("read", &procfile))?;
 
     applications::parse(&text, procfile.as_deref(), dir.join(POM_FILE).is_file())
-        .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
+        .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
