@@ -437,8 +437,17 @@ async fn check_cases(cases: &[Case]) {
         "agents must fetch the new list"
     );
 
+    let platform = hosts.assignment("a").await.platform.clone();
     let listed: JoinTokenList = serde_json::from_value(server.get("/v1/tokens").await).unwrap();
     for (mut credentials, &(name, changes, expected)) in everyone.into_iter().zip(cases) {
+        // The hosts' processes refuse the user's certificate too.
+        let end = platform.revoked_holders.operators.get(name);
+        if changes == [Change::Disable] {
+            assert_eq!(end, Some(&jiff::Timestamp::MAX), "{name}");
+        } else if expected == ALL {
+            assert_eq!(end, None, "{name}");
+        }
+
         let token = listed.items.iter().find(|token| token.created_by == name);
         let is_listed_as_valid = token.unwrap().refusal.is_none();
         assert_eq!(

@@ -93,6 +93,12 @@ async fn shared_documents_stay_in_their_environment() {
         );
     }
 
+    let empty = json!({"spec": {"secrets": {"used": ""}}});
+    let empty = server
+        .try_put(&format!("{SECRET}?scope=emei/web/dev"), &empty)
+        .await;
+    assert!(problem(empty).await.detail.contains("used: is empty"));
+
     let reserved = server.try_put("/v1/applications/shared-config", &web).await;
     assert!(problem(reserved).await.detail.contains("reserved"));
 

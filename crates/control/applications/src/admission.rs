@@ -420,12 +420,19 @@ fn encrypt(
 }
 
 /// Encrypts the secrets whose values are in plain text, and checks that already encrypted values can be decrypted with
-/// this application's `key`.
+/// this application's `key`. Refuses an empty value, which usually comes from a failed command.
 pub fn encrypt_values(
     key: &ApplicationKeys,
     secrets: &mut BTreeMap<String, String>,
 ) -> ApiResult<()> {
     for (name, value) in secrets {
+        // A piece of a document may be empty.
+        if value.trim().is_empty() && dujiang_api::documents::extraction_tag(name).is_none() {
+            return Err(ApiError::invalid(format!(
+                "spec.secrets.{name}: is empty; give a value, or remove the key"
+            )));
+        }
+
         if !value.starts_with(ENCRYPTED_PREFIX) {
             *value = key
                 .active()

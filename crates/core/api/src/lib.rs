@@ -56,6 +56,7 @@ pub mod publication;
 pub mod rate_limit;
 pub mod readiness;
 pub mod registry;
+pub mod relay;
 pub mod replicated_volume;
 pub mod report;
 pub mod resource;

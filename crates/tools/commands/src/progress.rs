@@ -1,10 +1,13 @@
 //! Progress spinner and confirmation prompt, both on standard error.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use dujiang_service::{lock, text_file};
 use dujiang_types::{Failure, text};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -77,16 +80,32 @@ impl Drop for Progress {
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// Asks the user for input: prints `label` on standard error, and returns one line of standard input without its
-/// surrounding whitespace.
+/// surrounding whitespace. The answer is empty at the end of the input.
 pub fn prompt(label: &str) -> Result<String, Failure> {
+    /// The answers that a pipe or a file has yet to give. Its encoding is known only from the whole text.
+    static PIPED: Mutex<Option<VecDeque<String>>> = Mutex::new(None);
+
     let _ = write!(io::stderr(), "{label}");
-    let mut bytes = Vec::new();
-    let mut input = io::stdin().lock().take(ANSWER_BYTES_MAX);
-    let line = input
-        .read_until(b'\n', &mut bytes)
-        .and_then(|_| text::decode(&bytes).map_err(io::Error::other))
-        .map_err(|error| Failure::because("cannot read the input", &error))?;
-    Ok(line.trim().to_owned())
+    let failed = |error: io::Error| Failure::because("cannot read the input", &error);
+    if io::stdin().is_terminal() {
+        let mut bytes = Vec::new();
+        let mut input = io::stdin().lock().take(ANSWER_BYTES_MAX);
+        let line = input
+            .read_until(b'\n', &mut bytes)
+            .and_then(|_| text::decode(&bytes).map_err(io::Error::other))
+            .map_err(failed)?;
+        return Ok(line.trim().to_owned());
+    }
+
+    let mut piped = lock(&PIPED);
+    if piped.is_none() {
+        let text = text_file::read_up_to(io::stdin(), 1).map_err(failed)?;
+        *piped = Some(text.lines().map(|line| line.trim().to_owned()).collect());
+    }
+    Ok(piped
+        .as_mut()
+        .and_then(VecDeque::pop_front)
+        .unwrap_or_default())
 }
 
 /// Asks the user to confirm an action by typing `yes`. Fails on any other answer, and if standard input is not a

@@ -12,7 +12,7 @@ use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
-use dujiang_api::{Document, Kind};
+use dujiang_api::{Document, Kind, relay};
 use dujiang_client::Client;
 use dujiang_iaas::kinds::{EnvironmentSpec, ExternalSystemSpec, TenantSpec};
 use dujiang_release::release::RegistrySpec;
@@ -94,6 +94,17 @@ fn open_decisions(resources: &[Document]) -> Vec<String> {
     }
 
     for application in of_kind::<ApplicationSpec>(resources) {
+        let spec = &application.spec;
+        let args = Vec::deserialize(&spec["args"]).unwrap_or_default();
+        let env = Deserialize::deserialize(&spec["env"]).unwrap_or_default();
+        if relay::lacks_choice(spec["command"].as_str().unwrap_or_default(), &args, &env) {
+            open.push(format!(
+                "applications/{} sends requests to its machine without encryption; in `env`, {}",
+                application.path(),
+                relay::CHOICE_MISSING
+            ));
+        }
+
         if let Some(path) = hidden_path(&application.spec)
             && !is_confirmed(SANDBOX_PATHS_LABEL)
         {
@@ -423,6 +434,28 @@ mod tests {
         assert!(!is_named(json!({"port": 80}), "true"));
         assert!(!is_named(json!({"port": 80, "ca": "dummy"}), "false"));
         assert!(!is_named(Value::Null, "false"));
+    }
+
+    #[test]
+    fn names_a_relay_until_it_has_chosen() {
+        for (env, is_named) in [
+            (json!({}), true),
+            (json!({"RELAY_PLAIN_HTTP": "false"}), true),
+            (
+                json!({"RELAY_PLAIN_HTTP": "true", "RELAY_CA": "dummy"}),
+                true,
+            ),
+            (json!({"RELAY_PLAIN_HTTP": "true"}), false),
+            (json!({"RELAY_CA": "dummy"}), false),
+        ] {
+            let spec = json!({"command": "dujiang", "args": ["relay", "10.0.0.1:80"], "env": env});
+            let names = named(&[document("Application", "crm", spec)]);
+            assert_eq!(
+                names.iter().any(|name| name.ends_with("crm")),
+                is_named,
+                "{env}"
+            );
+        }
     }
 
     #[test]

@@ -239,6 +239,11 @@ pub(super) fn validate_name(metadata: &ObjectMeta, errors: &mut FieldErrors) {
 
 fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     super::processes::validate(spec, errors);
+    errors.require(
+        !crate::relay::lacks_choice(&spec.command, &spec.args, &spec.env),
+        "spec.env",
+        crate::relay::CHOICE_MISSING,
+    );
 
     let mut words = spec
         .args

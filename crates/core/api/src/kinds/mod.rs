@@ -237,6 +237,7 @@ mod tests {
             [{"database_options": {"size_mib": 8}}, "spec.database_options.size_mib"],
             [{"hosts_per_data_center": 0}, "spec.hosts_per_data_center"],
             [{"env": {"A=B": ""}}, "spec.env"],
+            [{"command": "dujiang", "args": ["relay", "10.0.0.1:80"]}, "spec.env"],
             [{"env": {"DUJIANG_DC": ""}}, "spec.env"],
             [{"slo": {"threshold_ms": 7}}, "spec.slo.threshold_ms"],
             [{"dns": {"zone": "example", "names": ["www"], "weights": {"x": 1}}}, "spec.dns.weights"],

@@ -161,6 +161,12 @@ pub(super) fn restore(
             join(&result.omitted_grants)
         ))?;
     }
+    if !result.unchecked_secrets.is_empty() {
+        output::line(format_args!(
+            "these have their values of {taken_at:.0}, because no later value could be read; set again each value that was replaced since: {}",
+            join(&result.unchecked_secrets)
+        ))?;
+    }
     output::line(if result.keeps_audit_log {
         "the audit log has the entries that this host had received; other entries, later operations and evidence are listed only if they were archived"
     } else {

@@ -37,9 +37,13 @@ async fn shows_requests_with_their_changes_and_their_state() {
         .expect("apply -f config.yaml", 0, "awaits approval")
         .await;
 
-    let secret = server
-        .expect("secret set bank key", 0, "+ spec.secrets.key: \"(secret)\"")
-        .await;
+    let empty = server.set_secret("bank", "key", "").await;
+    assert!(empty.contains("it is empty"), "{empty}");
+    let secret = server.set_secret("bank", "key", "value").await;
+    assert!(
+        secret.contains("+ spec.secrets.key: \"(secret)\""),
+        "{secret}"
+    );
     let name = requested(&secret);
     server
         .expect(&format!("reject {name}"), 0, "withdrawn")

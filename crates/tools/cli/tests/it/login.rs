@@ -18,6 +18,10 @@ pub(crate) const PASSWORD: &str = "three fish and a weir";
 impl TestServer {
     /// Runs a command as a remote user, with the given standard input.
     pub(crate) async fn run(&self, args: &[&str], input: &str) -> Output {
+        self.run_with_bytes(args, input.as_bytes()).await
+    }
+
+    async fn run_with_bytes(&self, args: &[&str], input: &[u8]) -> Output {
         let mut command = dujiang();
         command
             .args(args)
@@ -31,14 +35,7 @@ impl TestServer {
 
         let mut child = command.spawn().unwrap();
         // The command may exit without reading its input.
-        drop(
-            child
-                .stdin
-                .take()
-                .unwrap()
-                .write_all(input.as_bytes())
-                .await,
-        );
+        drop(child.stdin.take().unwrap().write_all(input).await);
 
         tokio::time::timeout(DEADLINE, child.wait_with_output())
             .await
@@ -105,7 +102,17 @@ async fn login_authenticates_commands_until_logout() {
     );
     let wrong = server.run(&login, "a guess\n").await;
     assert_eq!(wrong.status.code(), Some(1), "{}", printed(&wrong));
-    let done = server.run(&login, &format!("{PASSWORD}\n")).await;
+    let empty = server.run(&login, "").await;
+    assert!(
+        printed(&empty).contains("the password is empty"),
+        "{}",
+        printed(&empty)
+    );
+
+    // PowerShell saves the name and the password as UTF-16.
+    let answers = format!("\u{feff}li\r\n{PASSWORD}\r\n");
+    let answers: Vec<u8> = answers.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let done = server.run_with_bytes(&login[..2], &answers).await;
     assert!(
         done.status.success() && printed(&done).contains("signed in as li"),
         "{}",

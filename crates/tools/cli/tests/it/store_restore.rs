@@ -8,7 +8,7 @@ use dujiang_service::layout::MARKER_FILE;
 
 use crate::approvals::requested;
 use crate::login::PASSWORD;
-use crate::support::{TestServer, dujiang, printed};
+use crate::support::{EXAMPLE, TestServer, dujiang, printed};
 
 const RESTORE: &str = "store restore backup.store --yes";
 
@@ -38,13 +38,18 @@ impl TestServer {
     }
 }
 
-/// A server with the users li, wang and the approver sun. After its backup, li was disabled, and the server stopped.
-async fn after_departure() -> TestServer {
-    let mut server = TestServer::start().await;
+/// A server whose directory counts as a platform's data directory.
+async fn restorable() -> TestServer {
+    let server = TestServer::start().await;
     let empty = tempfile::tempdir().unwrap();
     let marker = DataDir::create(empty.path()).unwrap().join(MARKER_FILE);
     fs::copy(marker, server.path(MARKER_FILE)).unwrap();
+    server
+}
 
+/// A server with the users li, wang and the approver sun. After its backup, li was disabled, and the server stopped.
+async fn after_departure() -> TestServer {
+    let mut server = restorable().await;
     for (name, role) in [("li", "auditor"), ("wang", "auditor"), ("sun", "approver")] {
         server.add_user(name, role).await;
     }
@@ -64,6 +69,43 @@ async fn user_who_has_left_stays_disabled() {
     server.resume().await;
     assert!(!server.can_sign_in("li").await);
     assert!(server.can_sign_in("wang").await);
+}
+
+#[tokio::test]
+#[ignore = "extended: starts a control plane"]
+async fn replaced_secret_stays_replaced() {
+    let mut server = restorable().await;
+    server.apply(EXAMPLE).await;
+    let stored = async |server: &TestServer| {
+        let secret = server
+            .as_operator(&["get", "secret", "bank", "-o", "json"])
+            .await;
+        let secret: serde_json::Value = serde_json::from_slice(&secret.stdout).unwrap();
+        secret["spec"]["secrets"].clone()
+    };
+
+    server.set_secret("bank", "signing", "leaked").await;
+    server.set_secret("bank", "sms", "leaked").await;
+    let leaked = stored(&server).await;
+    server.expect("store backup backup.store", 0, "").await;
+    server.set_secret("bank", "signing", "new").await;
+    server.expect("secret unset bank sms", 0, "").await;
+    let replaced = stored(&server).await;
+    assert!(replaced["signing"] != leaked["signing"] && replaced["sms"].is_null());
+    server.stop().await;
+
+    let restored = server.on_host(RESTORE).await;
+    assert!(!restored.contains("secrets/bank"), "{restored}");
+    server.resume().await;
+    assert_eq!(stored(&server).await, replaced);
+    server.stop().await;
+
+    fs::remove_file(server.path(REDB_FILE)).unwrap();
+    let restored = server.on_host(RESTORE).await;
+    assert!(
+        restored.contains("replaced since: secrets/bank"),
+        "{restored}"
+    );
 }
 
 #[tokio::test]

@@ -187,6 +187,14 @@ impl TestServer {
         text
     }
 
+    /// Runs `secret set` with `value` on standard input, and returns the output.
+    pub(crate) async fn set_secret(&self, application: &str, key: &str, value: &str) -> String {
+        fs::write(self.path("value"), value).unwrap();
+        let mut command = self.command(&["secret", "set", application, key]);
+        command.stdin(File::open(self.path("value")).unwrap());
+        printed(&timeout(DEADLINE, command.output()).await.unwrap().unwrap())
+    }
+
     pub(crate) async fn apply(&self, source: &str) {
         fs::write(self.path("input.yaml"), source).unwrap();
         self.expect("apply -f input.yaml", 0, "").await;

@@ -71,7 +71,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let token = text_file::read_up_to(io::stdin(), 1)
             .map_err(|error| Failure::because("cannot read the token", &error))?;
 
-        let token = token.trim().to_owned();
+        let token = required("token", token.trim().to_owned())?;
         let login = Login {
             console,
             ca_file,
@@ -90,7 +90,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         let user = match &args.user {
             Some(user) => user.clone(),
-            None => prompt("Name: ")?,
+            None => required("name", prompt("Name: ")?)?,
         };
         context.block_on(sign_in(console, ca_file, user, args.ttl))?
     };
@@ -150,6 +150,15 @@ fn resolve_ca_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
         _ => Err(Failure::usage(format!("{url} is neither HTTPS nor a loopback address"))
             .hint("the password would be sent unencrypted; use https:// or an SSH tunnel (see --help)")),
     }
+}
+
+/// Refuses an empty answer, which the server would count as a failed attempt.
+fn required(what: &str, answer: String) -> Result<String, Failure> {
+    if answer.is_empty() {
+        return Err(Failure::usage(format!("the {what} is empty"))
+            .hint("give each answer on a line of its own, and check the command or the file that supplies the answers"));
+    }
+    Ok(answer)
 }
 
 /// Prompts for a password, without showing what the user types. If standard input is not a terminal, reads the password
@@ -229,7 +238,7 @@ async fn sign_in(
     let http = login::http(ca_file.as_deref())?.build();
     let http = http.map_err(|error| Failure::because("cannot create an HTTP client", &error))?;
     let client = Client::with_http(std::slice::from_ref(&console), http);
-    let password = prompt_password("Password: ")?;
+    let password = required("password", prompt_password("Password: ")?)?;
     let open_session = async |code: String| {
         let credentials = json!({"user": user, "password": password, "code": code});
         client
@@ -242,7 +251,7 @@ async fn sign_in(
 
     let response = match open_session(String::new()).await {
         Err(dujiang_client::Error::Problem(problem)) if problem.code == Code::CodeRequired => {
-            open_session(prompt("TOTP code: ")?).await?
+            open_session(required("TOTP code", prompt("TOTP code: ")?)?).await?
         }
         Err(error) if error.status().is_none() => {
             return Err(Failure::from(error).hint("check the console's URL and --ca-file"));

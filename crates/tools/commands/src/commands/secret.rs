@@ -93,13 +93,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 pub(super) fn read_value() -> io::Result<String> {
     if io::stdin().is_terminal() {
-        return rpassword::prompt_password("Value: ");
+        return rpassword::prompt_password("Value: ").and_then(refuse_empty);
     }
     read_piped(io::stdin())
 }
 
+fn refuse_empty(value: String) -> io::Result<String> {
+    if value.trim().is_empty() {
+        return Err(io::Error::other(
+            "it is empty, so nothing was changed; check the command or the file that supplies the value, or unset the secret to remove it",
+        ));
+    }
+    Ok(value)
+}
+
 fn read_piped(input: impl io::Read) -> io::Result<String> {
-    let text = text_file::read_up_to(input, 1)?;
+    let text = refuse_empty(text_file::read_up_to(input, 1)?)?;
     let line = text.trim_end_matches(['\r', '\n']);
     if line.contains('\n') {
         let lines = text.strip_suffix('\n').unwrap_or(&text);
@@ -132,5 +141,19 @@ mod tests {
 
         let error = read_piped(&b"Pa55 \r\n"[..]).unwrap_err();
         assert!(error.to_string().contains("ends with a space"));
+        for input in [
+            &b""[..],
+            b"\r\n",
+            b"\xef\xbb\xbf",
+            b"\xff\xfe\r\0\n\0",
+            b" \n \n",
+        ] {
+            assert!(
+                read_piped(input)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("is empty")
+            );
+        }
     }
 }

@@ -55,15 +55,6 @@ const GRANTS: [Fields; 2] = [
     (FlowRuleSpec::PLURAL, &["from", "to", "protocol", "ports"]),
 ];
 
-/// What is known about the changes of access since a backup.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum LaterChanges<'a> {
-    /// The records of the replaced store, which has every change.
-    All(&'a [BackupEntry]),
-    /// The records of an etcd member, which may have missed the last changes. Empty if the replaced store is lost.
-    Partial(&'a [BackupEntry]),
-}
-
 /// The access that the backup has, and that the restored store withholds.
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
@@ -73,30 +64,35 @@ pub(super) struct Withheld {
     pub(super) grants: Vec<String>,
 }
 
-type Records = BTreeMap<String, BackupEntry>;
+pub(super) type Records = BTreeMap<String, BackupEntry>;
 
-/// Replaces the accounts and revocations in `backup` by their latest known state, and locks the accounts whose state is
-/// uncertain.
+pub(super) fn by_key(entries: Vec<BackupEntry>) -> Records {
+    entries
+        .into_iter()
+        .map(|entry| (entry.key.clone(), entry))
+        .collect()
+}
+
+/// Replaces the accounts and revocations in the backup's `records` by their latest known state, and locks the accounts whose
+/// state is uncertain.
+///
+/// `latest` is the replaced store, and is empty if that store is lost. An etcd member may have missed the last changes.
 pub(super) fn carry_access(
-    backup: &mut Vec<BackupEntry>,
-    changes: LaterChanges<'_>,
+    records: &mut Records,
+    latest: &Records,
+    has_every_change: bool,
     now: Timestamp,
 ) -> Withheld {
-    let by_key = |entry: BackupEntry| (entry.key.clone(), entry);
-    let mut records: Records = backup.drain(..).map(by_key).collect();
-    let (LaterChanges::All(latest) | LaterChanges::Partial(latest)) = changes;
-    let latest: Records = latest.iter().cloned().map(by_key).collect();
-
     // The backup's settings would lift a later `forbid` policy, or trust a former identity provider.
     let has_other_rules = records.iter().any(|(key, entry)| {
         let later = latest.get(key);
         later.is_some_and(|later| differs(&SIGN_IN_RULES, entry, later))
     });
-    let is_certain = matches!(changes, LaterChanges::All(_)) && !has_other_rules;
+    let is_certain = has_every_change && !has_other_rules;
 
     let mut withheld = Withheld::default();
     if !latest.is_empty() {
-        carry_records(&mut records, &latest);
+        carry_records(records, latest);
 
         let has_ended = |key: &String, entry: &mut BackupEntry| match latest.get(key) {
             Some(later) => differs(&GRANTS, entry, later),
@@ -106,7 +102,7 @@ pub(super) fn carry_access(
         withheld.grants = ended.map(|(key, _)| key).collect();
     }
 
-    for (key, entry) in &mut records {
+    for (key, entry) in &mut *records {
         if let Some(name) = key.strip_prefix(users::PREFIX)
             && (!is_certain || latest.get(key) != Some(&*entry))
             && lock(entry, now)
@@ -115,14 +111,13 @@ pub(super) fn carry_access(
         }
     }
     if !is_certain {
-        void_break_glass_certificates(&mut records, now);
+        void_break_glass_certificates(records, now);
     }
 
-    backup.extend(records.into_values());
     withheld
 }
 
-fn json_of(entry: &BackupEntry) -> Value {
+pub(super) fn json_of(entry: &BackupEntry) -> Value {
     serde_json::from_str(&entry.value).unwrap_or_default()
 }
 

@@ -10,6 +10,7 @@ mod etcd;
 mod records;
 pub mod recovery;
 mod restore;
+mod secrets;
 
 pub use authn::authenticate;
 pub use control_host::ControlHost;

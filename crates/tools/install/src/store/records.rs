@@ -26,8 +26,10 @@ pub struct Replacement {
     pub keeps_audit_log: bool,
     /// The accounts that the restore has disabled, because their access may have ended since the backup.
     pub locked_accounts: Vec<String>,
-    /// The subscriptions and flow rules that the restore has left out, because they were deleted or changed since the backup.
+    /// The subscriptions, flow rules and secrets that the restore has left out, because they were deleted or changed since the backup.
     pub omitted_grants: Vec<String>,
+    /// The records with secrets that have the values of the backup, because their later values are unknown.
+    pub unchecked_secrets: Vec<String>,
 }
 
 /// Converts the records of a backup, or of a surviving etcd member, into the content of a new control store according
@@ -46,6 +48,7 @@ pub(super) fn convert(
         keeps_audit_log: true,
         locked_accounts: Vec::new(),
         omitted_grants: Vec::new(),
+        unchecked_secrets: Vec::new(),
     };
 
     Ok((entries, replacement))

@@ -4,8 +4,8 @@
 //! store. The steps are:
 //!
 //! 1. Check that the backup belongs to this platform, and that every member of the store is stopped.
-//! 2. Convert the backup's records to a new store generation. If the old store is readable, carry its audit log and its
-//!    accounts over. Lock the accounts unless the old store is known to have every change.
+//! 2. Convert the backup's records to a new store generation. If the old store is readable, carry its audit log, its
+//!    accounts and its secrets over. Lock the accounts unless the old store is known to have every change.
 //! 3. Write the new store beside the old store.
 //! 4. Switch to the new store with one rename. The old store is untouched until then, so an interrupted restore has
 //!    either its whole effect or none.
@@ -36,9 +36,10 @@ use dujiang_types::{Failure, HostId, Revision, Secret, UnitId};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::access::{LaterChanges, carry_access};
+use super::access::{by_key, carry_access};
 use super::control_host::{ControlHost, is_listening};
 use super::records::{self, Replacement};
+use super::secrets::carry_secrets;
 use crate::host::HostConfig;
 use crate::processes;
 
@@ -148,7 +149,7 @@ pub async fn restore(
 }
 
 /// Converts a backup into the entries of the new store, and returns them with a summary. `replaced` is the old store,
-/// if it is still readable; its audit log and its accounts are then carried over if it continues the backup.
+/// if it is still readable; its audit log, its accounts and its secrets are then carried over if it continues the backup.
 fn convert(
     backup: &Backup,
     replaced: Option<Snapshot>,
@@ -160,12 +161,20 @@ fn convert(
     let keeps_audit_log = carry_audit_log(&mut restored, &replaced);
 
     let plan = plan(backup, options);
-    let changes = match (keeps_audit_log, has_every_change) {
-        (true, true) => LaterChanges::All(&replaced),
-        (true, false) => LaterChanges::Partial(&replaced),
-        (false, _) => LaterChanges::Partial(&[]),
-    };
-    let withheld = carry_access(&mut restored, changes, plan.restored.at);
+    let latest = by_key(if keeps_audit_log {
+        replaced
+    } else {
+        Vec::new()
+    });
+    let mut restored = by_key(restored);
+    let withheld = carry_access(
+        &mut restored,
+        &latest,
+        keeps_audit_log && has_every_change,
+        plan.restored.at,
+    );
+    let secrets = carry_secrets(&mut restored, &latest);
+    let restored: Vec<_> = restored.into_values().collect();
 
     let (entries, replacement) = records::convert(&restored, &plan)?;
     Ok((
@@ -173,7 +182,8 @@ fn convert(
         Replacement {
             keeps_audit_log,
             locked_accounts: withheld.accounts,
-            omitted_grants: withheld.grants,
+            omitted_grants: [withheld.grants, secrets.omitted].concat(),
+            unchecked_secrets: secrets.unchecked,
             ..replacement
         },
     ))

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use dujiang_api::host::Host;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes::{self, Kind};
+use dujiang_pki::{AllowedPeers, Bundle, Identity, http_client};
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS};
 use dujiang_types::HostId;
 use tokio::process::Child;
+use tokio::time::{Instant, sleep};
 
 use super::hosts::install;
 use super::support::dc;
@@ -58,6 +61,43 @@ impl Operator<'_> {
         (machine, agent)
     }
 
+    /// Waits until the worker's agent, gateway and collector all accept `identity`, or all refuse that identity.
+    async fn wait_for_access(&self, identity: &Identity, is_accepted: bool) {
+        let worker: Host = self
+            .client()
+            .get(&format!("/v1/hosts/{WORKER}"))
+            .await
+            .unwrap();
+        let spec = worker.spec;
+        let http = http_client(identity, AllowedPeers::any())
+            .unwrap()
+            .build()
+            .unwrap();
+
+        let deadline = Instant::now() + TIMEOUT;
+        for address in [
+            spec.agent_address(),
+            spec.gateway_admin_address(),
+            spec.telemetry_address(),
+        ] {
+            loop {
+                let response = http.get(format!("https://{address}/metrics")).send().await;
+                let is_done = match &response {
+                    Ok(_) => is_accepted,
+                    Err(error) => {
+                        !is_accepted && format!("{error:?}").contains("CertificateRevoked")
+                    }
+                };
+                if is_done {
+                    break;
+                }
+
+                assert!(Instant::now() < deadline, "{address}: {response:?}");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+
     async fn wait_for(&self, goal: &str, is_met: impl Fn(&Status) -> bool) {
         let unmet = |status: &Status| (!is_met(status)).then(|| format!("{goal}: {status:#?}"));
         self.client().wait_for(TIMEOUT, unmet).await.unwrap();
@@ -101,6 +141,11 @@ async fn hosts_follow_control_hosts_to_new_addresses() {
     for index in 0..3_u8 {
         let old = dc(index.into());
         operator.run(&format!("host drain {old}")).await;
+        let file = platform
+            .data()
+            .join(format!("dc/{old}/identity/telemetry.pem"));
+        let stolen = Identity::from_bundle(&Bundle::read(&file).unwrap()).unwrap();
+        operator.wait_for_access(&stolen, true).await;
         operator.run(&format!("host remove {old}")).await;
         platform.set_power(&old, false).unwrap();
         processes::kill_all(platform.data(), Some(&old)).unwrap();
@@ -113,6 +158,7 @@ async fn hosts_follow_control_hosts_to_new_addresses() {
         operator
             .wait_for("the worker's reports", worker_reports)
             .await;
+        operator.wait_for_access(&stolen, false).await;
         replacements.push(operator.add(&format!("{old}-new"), index, true).await);
     }
 
