@@ -37,6 +37,7 @@ pub struct Peer {
     /// The fingerprint of the certificate's public key.
     pub key: Fingerprint,
     pub(crate) issuer: Fingerprint,
+    pub(crate) serial_number: Option<u64>,
 }
 
 impl Peer {
@@ -50,16 +51,22 @@ impl Peer {
             )
         };
         let certificate = chain.and_then(|chain| chain.first()).ok_or_else(missing)?;
+        Self::of(certificate).map_err(io::Error::other)
+    }
+
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
         let CertificateInfo {
             name,
             not_before,
             not_after,
             key,
             issuer,
+            serial_number,
             ..
-        } = CertificateInfo::parse(certificate).map_err(io::Error::other)?;
+        } = CertificateInfo::parse(certificate)?;
 
         Ok(Self {
+            serial_number,
             name,
             issued_at: crate::ca::issued_at(not_before),
             not_after,
@@ -67,6 +74,11 @@ impl Peer {
             issuer,
             renew_at: renew_at(not_before, not_after),
         })
+    }
+
+    /// Whether the process with `identity` refuses this peer's certificate as revoked.
+    pub(crate) fn is_revoked_for(&self, identity: &Identity) -> bool {
+        identity.refuses(&self.name, self.issued_at, self.serial_number)
     }
 
     /// Time until the certificate expires.
@@ -137,14 +149,13 @@ impl Acceptor {
     /// future never resolves for a process of the server's own host.
     pub fn revocation_of(&self, peer: &Peer) -> impl Future<Output = ()> + Send + use<> {
         let identity = self.identity.clone();
-        let name = peer.name.clone();
-        let issued_at = peer.issued_at;
+        let peer = peer.clone();
 
         async move {
-            if name.host() == identity.name().host() {
+            if peer.name.host() == identity.name().host() {
                 return std::future::pending().await;
             }
-            while !identity.refuses(&name, issued_at) {
+            while !peer.is_revoked_for(&identity) {
                 tokio::time::sleep(REVOCATION_CHECK_INTERVAL).await;
             }
         }

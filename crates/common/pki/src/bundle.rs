@@ -51,6 +51,8 @@ pub(crate) struct CertificateInfo {
     dns_names: Vec<String>,
     pub(crate) key: Fingerprint,
     pub(crate) issuer: Fingerprint,
+    /// `None` for a random serial number, which is longer than one that can be revoked.
+    pub(crate) serial_number: Option<u64>,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
 }
@@ -97,6 +99,7 @@ impl CertificateInfo {
             dns_names: dns_names.collect(),
             key: Fingerprint::of(&parsed.public_key().subject_public_key.data),
             issuer: Fingerprint::of(parsed.issuer().as_raw()),
+            serial_number: u64::try_from(&parsed.serial).ok(),
             not_before: at(validity.not_before),
             not_after: at(validity.not_after),
         })

@@ -175,8 +175,15 @@ impl Identity {
     }
 
     /// Whether this process refuses the certificate that was issued to `name` at `issued_at`.
-    pub(crate) fn refuses(&self, name: &SpiffeId, issued_at: SystemTime) -> bool {
-        revocation::covers(&self.0.current().revoked, name, issued_at)
+    pub(crate) fn refuses(
+        &self,
+        name: &SpiffeId,
+        issued_at: SystemTime,
+        serial_number: Option<u64>,
+    ) -> bool {
+        let revoked = &self.0.current().revoked;
+        serial_number.is_some_and(|number| revoked.serial_numbers.contains(&number))
+            || revocation::covers(revoked, name, issued_at)
     }
 
     pub(crate) fn client_verifier(&self) -> Arc<dyn ClientCertVerifier> {

@@ -11,9 +11,9 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::acceptor::Peer;
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
-use crate::ca::issued_at;
 use crate::crypto::{Fingerprint, VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
@@ -107,13 +107,13 @@ struct PeerCheck {
 impl PeerCheck {
     fn verify(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let bad = rustls::Error::InvalidCertificate(CertificateError::BadEncoding);
-        let info = CertificateInfo::parse(certificate).map_err(|_| bad)?;
-        if self.refuses_revoked && self.own.refuses(&info.name, issued_at(info.not_before)) {
-            tracing::warn!(peer = %info.name, "TLS peer rejected: its certificate is revoked");
+        let peer = Peer::of(certificate).map_err(|_| bad)?;
+        if self.refuses_revoked && peer.is_revoked_for(&self.own) {
+            tracing::warn!(peer = %peer.name, "TLS peer rejected: its certificate is revoked");
             return Err(CertificateError::Revoked.into());
         }
 
-        match self.allowed.rejection(self.own.name(), &info.name) {
+        match self.allowed.rejection(self.own.name(), &peer.name) {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(reason, "TLS peer rejected");

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{
     Acceptor, AllowedPeers, Bundle, CertificateAuthority, CertificateReloader, Connector, Identity,
-    IssuancePolicy, KeyName, KeyStore, Peer, Role, RootKeys, SigningRequest,
+    IssuancePolicy, KeyName, KeyStore, Peer, Role, RootKeys, SigningRequest, serial_number_of,
 };
 use dujiang_types::PlatformId;
 use dujiang_types::keys::RevokedHolders;
@@ -71,6 +71,7 @@ fn revoked_holders() -> RevokedHolders {
     RevokedHolders {
         hosts: ["a2".parse().unwrap()].into(),
         operators: ends.map(|(name, end)| (name.to_owned(), end)).into(),
+        serial_numbers: [serial_number_of("li")].into(),
     }
 }
 
@@ -101,6 +102,28 @@ async fn refuses_revoked_holders_as_clients_and_as_servers() {
             .await;
             assert_eq!([peer.is_ok(), result.is_ok()], [is_accepted; 2], "{path}");
         }
+    }
+}
+
+#[tokio::test]
+async fn refuses_the_local_run_of_a_user_who_has_left() {
+    let ca = TestCa::default();
+    let own = ca.identity("dc/a/gateway");
+    own.refuse(revoked_holders());
+
+    for (user, is_accepted) in [("li", false), ("zhang", true)] {
+        let key = SigningRequest::new().unwrap();
+        let name = ca.name("dc/a/application/shop");
+        let hour = Duration::from_secs(3_600);
+        let certificate = ca
+            .ca()
+            .sign_revocable(key.pem(), &name, hour, serial_number_of(user));
+        let bundle =
+            Bundle::from_response(&key, certificate.unwrap(), ca.ca().certificate().to_owned());
+        let client = connector(&Identity::from_bundle(&bundle.unwrap()).unwrap(), Role::ALL);
+
+        let (peer, _) = handshake(acceptor(&own, Role::ALL), client, LOCALHOST).await;
+        assert_eq!(peer.is_ok(), is_accepted, "{user}");
     }
 }
 

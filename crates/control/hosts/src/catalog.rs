@@ -21,6 +21,7 @@ use dujiang_assignment::{
 };
 use dujiang_control_core::accounts::persons::ended_certificates;
 use dujiang_control_core::cache::{ResourceCache, TASKS_PREFIX};
+use dujiang_control_core::database_certificates::{revocation_checksum, revoked_serial_numbers};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::SourceAccess;
 use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
@@ -111,12 +112,11 @@ impl Catalog {
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
-            revoked_certificates: dujiang_control_core::database_certificates::revocation_checksum(
-                cache,
-            ),
+            revoked_certificates: revocation_checksum(cache),
             revoked_holders: RevokedHolders {
                 hosts: cache.revoked_hosts.clone(),
                 operators: ended_certificates(cache),
+                serial_numbers: revoked_serial_numbers(cache).into_iter().collect(),
             },
             store_generation: cache
                 .restored

@@ -241,4 +241,6 @@ pub struct RevokedHolders {
     pub hosts: BTreeSet<HostId>,
     /// For each user whose access has ended, the time before which the user's operator certificates are void.
     pub operators: BTreeMap<String, Timestamp>,
+    /// The serial numbers of the certificates that such users have got for databases, or for a local run of an application.
+    pub serial_numbers: BTreeSet<u64>,
 }

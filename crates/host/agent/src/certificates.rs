@@ -1,6 +1,6 @@
 //! Obtains and renews the certificates of the host's processes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -345,8 +345,8 @@ impl CertificateManager {
 fn revoked_for(role: Role, revoked: &RevokedHolders) -> RevokedHolders {
     match role {
         Role::Application | Role::Postgres | Role::Store => RevokedHolders {
-            hosts: revoked.hosts.clone(),
-            ..RevokedHolders::default()
+            operators: BTreeMap::new(),
+            ..revoked.clone()
         },
         _ => revoked.clone(),
     }
