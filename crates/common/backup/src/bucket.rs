@@ -299,6 +299,23 @@ impl Bucket {
         Ok(names)
     }
 
+    /// Whether no object is visible below the prefix. Versions that a delete marker hides do not count, because the
+    /// backup tools do not see them.
+    pub(crate) async fn is_empty(&self) -> Result<bool, Error> {
+        let request = Request {
+            query: query(&[
+                ("list-type", "2"),
+                ("max-keys", "1"),
+                ("prefix", &self.prefix),
+            ]),
+            ..Request::default()
+        };
+
+        let page = self.send(request).await?.text().await?;
+        let is_truncated = xml::text(&page, "IsTruncated").ok_or(Error::Listing)? != "false";
+        Ok(!is_truncated && xml::all(&page, "Contents").is_empty())
+    }
+
     pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
         for version in self.versions(key).await? {
             let request = Request {

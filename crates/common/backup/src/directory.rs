@@ -7,7 +7,6 @@ use dujiang_service::files;
 
 use crate::compression::OBJECT_BYTES_MAX;
 use crate::error::Error;
-use crate::identity;
 
 /// The extension of a file that is still being written.
 const UNFINISHED: &str = "new";
@@ -15,23 +14,20 @@ const UNFINISHED: &str = "new";
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) root: PathBuf,
-    /// The identity that the root must have, if the repository has one.
-    pub(crate) identity: Option<String>,
 }
 
 impl Directory {
-    /// Runs `work` on the path of `key`, on a blocking thread. A root directory that is missing or has another
-    /// identity is an error, so that it is not mistaken for an empty repository.
+    /// Runs `work` on the path of `key`, on a blocking thread. A missing root directory is an error, so that it is not
+    /// mistaken for an empty repository.
     async fn access<T: Send + 'static>(
         &self,
         key: &str,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let root = self.root.clone();
-        let known = self.identity.clone();
         let path = root.join(key);
         let task = tokio::task::spawn_blocking(move || {
-            identity::check(&root, known.as_deref())?;
+            fs::metadata(&root).map_err(|source| Error::File { path: root, source })?;
             work(&path).map_err(|source| Error::File { path, source })
         });
 
@@ -41,10 +37,10 @@ impl Directory {
         })?
     }
 
-    pub(crate) async fn put(&self, key: &str, content: Vec<u8>) -> Result<(), Error> {
+    pub(crate) async fn put(&self, key: &str, content: Vec<u8>, mode: u32) -> Result<(), Error> {
         self.access(key, move |path| {
             create_durably(files::parent(path))?;
-            files::write_durably(path, &content, files::MODE_SECRET)
+            files::write_durably(path, &content, mode)
         })
         .await
     }

@@ -14,10 +14,9 @@ pub enum Error {
     #[error("cannot access {}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "{} is not the known backup repository, because its file _identity is missing or differs; mount the repository's file system, or accept this directory by setting spec.identity of the BackupRepository to `new`",
-        .0.display()
+        "{0} is not the known backup repository, because its _identity is missing or differs; mount the repository's file system or correct its location, or accept this location by setting spec.identity of the BackupRepository to `new`"
     )]
-    UnknownDirectory(PathBuf),
+    UnknownRepository(String),
     #[error("the S3 service is unreachable")]
     Unreachable(#[from] reqwest::Error),
     #[error("the S3 service responded with {status} {code}")]

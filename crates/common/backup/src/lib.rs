@@ -6,7 +6,7 @@ pub mod cipher;
 pub mod compression;
 mod directory;
 mod error;
-pub mod identity;
+pub mod file_usage;
 mod repository;
 
 pub use compression::OBJECT_BYTES_MAX;

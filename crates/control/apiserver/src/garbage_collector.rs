@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
-use dujiang_api::Document;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::service::ServiceSpec;
+use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::accounts::users;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::deletion::{
-    DependencyGraph, PURGE_FINALIZER, defined_scope, reserve_name,
+    DependencyGraph, PURGE_FINALIZER, defined_scope, final_backups, reserve_name,
 };
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::{Cluster, codec};
@@ -166,6 +168,15 @@ fn removal(cluster: &Cluster, graph: &DependencyGraph<'_>, document: &Document) 
         .check(&*key, document.metadata.revision)
         .delete(key);
     reserve_name(cluster, document, &mut txn)?;
+
+    // A service's backups are named after its application, which is removed first.
+    if document.kind == ApplicationSpec::KIND
+        && let Some(service) = graph.resources.get::<ServiceSpec>(document.id())
+    {
+        let uid = &document.metadata.uid;
+        let backups = &service.status.backups;
+        final_backups::keep(cluster, &service.to_document(), uid, backups, &mut txn)?;
+    }
 
     Ok(txn)
 }

@@ -5,6 +5,7 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::Cluster;
@@ -18,8 +19,9 @@ use dujiang_types::{Scope, ScopeLevel};
 
 /// The kinds that consume no capacity of a pool. Admission therefore loads these resources only for the tenant
 /// concerned.
-const HOSTED_KINDS: [&str; 4] = [
+const HOSTED_KINDS: [&str; 5] = [
     ApplicationSpec::PLURAL,
+    ServiceSpec::PLURAL,
     BucketSpec::PLURAL,
     ReplicatedVolumeSpec::PLURAL,
     UnitSpec::PLURAL,

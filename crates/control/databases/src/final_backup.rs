@@ -1,4 +1,5 @@
 //! Revokes the database passwords of a deleted application, takes its final backups, and then removes its finalizer.
+//! A bucket or a volume that is deleted alone gets its final backup in the same way.
 
 use std::time::Duration;
 
@@ -12,17 +13,20 @@ use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::{BackupDatabase, RotateCredentials};
-use dujiang_types::{AppId, UnitId};
+use dujiang_types::{AppId, ObjectMeta, UnitId};
 use jiff::SignedDuration;
 
-/// The label that ties a final backup or password rotation to one deletion of an application. An application can be
+use crate::volumes::task::is_bucket;
+
+/// The label that ties a final backup or password rotation to one deletion of a resource. A resource can be
 /// undeleted, written to and deleted again, and then needs new operations.
 const DELETION_LABEL: &str = "dujiang/deletion";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum time between the start of a deleted application's final backup or password rotation and the next
+/// The minimum time between the start of a deleted resource's final backup or password rotation and the next
 /// attempt, if the first has failed.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(30);
 
@@ -34,18 +38,32 @@ impl Controller for FinalBackups {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {
             Event::Resync => queue.add_all(cluster.unguarded_snapshot().applications.keys()),
-            event => queue.add_all(event.changed::<ApplicationSpec>()),
+            event => {
+                queue.add_all(event.changed::<ApplicationSpec>());
+                queue.add_all(event.changed::<BucketSpec>());
+                queue.add_all(event.changed::<ReplicatedVolumeSpec>());
+            }
         }
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let cache = cluster.unguarded_snapshot();
-        let Some(application) = cache.get::<ApplicationSpec>(id).filter(|application| {
-            let metadata = &application.metadata;
-            metadata.deleted_at.is_some() && metadata.finalizers.contains(FINAL_BACKUP_FINALIZER)
-        }) else {
+        let Some(application) = cache.get::<ApplicationSpec>(id) else {
             return Ok(Action::Done);
         };
+
+        if application.metadata.deleted_at.is_none() {
+            let is_volume_done = release::<ReplicatedVolumeSpec>(cluster, id).await?;
+            let is_bucket_done = release::<BucketSpec>(cluster, id).await?;
+            return Ok(if is_volume_done && is_bucket_done {
+                Action::Done
+            } else {
+                Action::RequeueAfter(POLL_INTERVAL)
+            });
+        }
+        if !awaits_final_backup(&application.metadata) {
+            return Ok(Action::Done);
+        }
 
         // The backup must include the requests that instances finish while they stop.
         if has_instances(cluster, id) {
@@ -72,7 +90,8 @@ impl Controller for FinalBackups {
     }
 }
 
-fn has_instances(cluster: &Cluster, application: &str) -> bool {
+/// Whether a host still reports an instance of the application with this id.
+pub fn has_instances(cluster: &Cluster, application: &str) -> bool {
     let fresh_ms = cluster.timing().fresh_ms;
     let observed = cluster.observed();
 
@@ -85,8 +104,8 @@ fn has_instances(cluster: &Cluster, application: &str) -> bool {
         .any(|(owner, _)| owner == application)
 }
 
-/// Without a repository, the application stays until an administrator applies one, or an operator gives up the backup.
-fn has_repository(cluster: &Cluster, name: &str) -> bool {
+/// Without a repository, a deleted resource stays until an administrator applies one, or an operator gives up the backup.
+pub fn has_repository(cluster: &Cluster, name: &str) -> bool {
     let cache = cluster.unguarded_snapshot();
     cache.get::<BackupRepositorySpec>(name).is_some()
 }
@@ -115,7 +134,36 @@ async fn back_up_files(cluster: &Cluster, application: &Application) -> ApiResul
         skip_bucket,
     });
     let summary = format!("final backup of {}", application.name());
-    ensure(cluster, application, backup, &summary).await
+    ensure(cluster, &application.metadata, backup, &summary).await
+}
+
+/// Backs up a volume or a bucket that was deleted without its application, and then removes its finalizer. Returns `true`
+/// when no backup is missing.
+async fn release<K: BucketBacked>(cluster: &Cluster, id: &str) -> ApiResult<bool> {
+    let cache = cluster.unguarded_snapshot();
+    let stored = cache.get::<K>(id);
+    let Some(files) = stored.filter(|files| awaits_final_backup(&files.metadata)) else {
+        return Ok(true);
+    };
+
+    if files.status.phase == BucketPhase::Active {
+        let backup = OperationSpec::new(&BackupVolume {
+            application: AppId::new(id).map_err(ApiError::internal)?,
+            skip_volume: is_bucket::<K>(),
+            skip_bucket: !is_bucket::<K>(),
+        });
+        let summary = format!("final backup of the {} of {}", K::FIELD, files.name());
+        if !has_repository(cluster, DEFAULT_REPOSITORY)
+            || !ensure(cluster, &files.metadata, backup, &summary).await?
+        {
+            return Ok(false);
+        }
+    }
+
+    let mut released = files.clone();
+    released.metadata.finalizers.remove(FINAL_BACKUP_FINALIZER);
+    cluster.save(released).await?;
+    Ok(true)
 }
 
 /// Starts the next operation that a unit of a deleted application needs: first the password rotation, then the final
@@ -136,7 +184,7 @@ async fn finalize(cluster: &Cluster, application: &Application, unit: &Unit) -> 
         "revoke the passwords of {}, whose application is deleted",
         unit.name()
     );
-    if !ensure(cluster, application, rotation, &summary).await? {
+    if !ensure(cluster, &application.metadata, rotation, &summary).await? {
         return Ok(false);
     }
 
@@ -150,28 +198,25 @@ async fn finalize(cluster: &Cluster, application: &Application, unit: &Unit) -> 
     });
     ensure(
         cluster,
-        application,
+        &application.metadata,
         backup,
         &format!("final backup of {}", unit.name()),
     )
     .await
 }
 
-/// Returns whether the operation `spec` has succeeded for this deletion of the application. If not, starts the
+/// Returns whether the operation `spec` has succeeded for this deletion of the resource `deleted`. If not, starts the
 /// operation, unless an attempt is running or was started less than `RETRY_DELAY` ago.
-async fn ensure(
+pub async fn ensure(
     cluster: &Cluster,
-    application: &Application,
+    deleted: &ObjectMeta,
     spec: OperationSpec,
     summary: &str,
 ) -> ApiResult<bool> {
-    let deletion = format!(
-        "{}/{}",
-        application.metadata.uid, application.metadata.generation
-    );
+    let deletion = format!("{}/{}", deleted.uid, deleted.generation);
     let cache = cluster.unguarded_snapshot();
     let attempts: Vec<&Operation> = cache
-        .list_in::<OperationSpec>(application.scope())
+        .list_in::<OperationSpec>(&deleted.scope)
         .filter(|operation| {
             operation.metadata.labels.get(DELETION_LABEL) == Some(&deletion)
                 && operation.spec.kind == spec.kind
@@ -190,7 +235,7 @@ async fn ensure(
             && attempt.metadata.created_at <= Some(cluster.now() - RETRY_DELAY)
     });
     if is_due {
-        let mut operation = controller_operation(spec, summary, application.scope(), cluster.now());
+        let mut operation = controller_operation(spec, summary, &deleted.scope, cluster.now());
         operation
             .metadata
             .labels

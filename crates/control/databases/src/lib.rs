@@ -13,7 +13,8 @@ mod dependencies;
 pub mod dump_relay;
 mod expiry;
 pub mod file_backups;
-mod final_backup;
+mod file_usage;
+pub mod final_backup;
 mod handlers;
 mod health;
 mod import_adoption;
@@ -26,6 +27,7 @@ mod platform_restore;
 mod reconciliation;
 mod recorder;
 mod replication;
+mod repository_deletion;
 mod repository_identity;
 mod scheduler;
 mod secret_rotation;
@@ -63,6 +65,9 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
         .push(Box::new(repository_identity::KeepIdentity));
     extensions
         .admission
+        .push(Box::new(repository_deletion::KeepUsedRepository));
+    extensions
+        .admission
         .push(Box::new(platform_restore::AwaitRestore));
     extensions
         .key_consumers
@@ -88,6 +93,9 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     });
     extensions.controller(Settings::new("repository-identities"), |_| {
         repository_identity::RepositoryIdentities
+    });
+    extensions.controller(Settings::new("file-usage"), |_| {
+        file_usage::FileUsageMetrics
     });
     extensions.controller(Settings::new("backup-expiry"), |_| expiry::Expiry);
     extensions.controller(Settings::new("test-restores"), |_| {

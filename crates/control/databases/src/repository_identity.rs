@@ -1,29 +1,39 @@
-//! Gives each backup repository in a directory an identity, by which all its writers recognize that directory.
+//! Gives each backup repository an identity, by which all its writers recognize its directory or its prefix in a bucket.
 //!
-//! 1. Admission sets `spec.identity` to `new` when a repository is created or its location changes, and otherwise keeps
-//!    the stored value.
-//! 2. The controller adopts the identity that the directory already has, as after the restore of a whole platform, or
-//!    writes a new identity into the directory. It then records the identity in the spec.
+//! 1. Admission sets `spec.identity` to `new` when a repository is created or moves to another directory, and otherwise
+//!    keeps the stored value. A mistyped directory does not exist, but a mistyped prefix is merely empty. A move to
+//!    another place in S3 must therefore state the identity.
+//! 2. The controller adopts the identity that the location already has, as after the restore of a whole platform, or
+//!    writes a new identity there. It then records the identity in the spec.
 //!
 //! The identity is part of the spec, because hosts receive only the spec with a backup or a restore.
 
-use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::backup::{BackupRepositorySpec, NEW_IDENTITY};
 use dujiang_api::{Kind as _, Object};
-use dujiang_backup::{Error, identity};
+use dujiang_backup::{Error, Repository};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::kinds::DatabaseSpec;
-use serde_json::json;
-use tokio::task::spawn_blocking;
+use serde_json::{Value, json};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 const FIELD: &str = "identity";
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The fields of a repository's spec that say where its data is.
+fn location(spec: &Value) -> [&Value; 3] {
+    [
+        &spec["path"],
+        &spec["s3"]["endpoint"],
+        &spec["s3"]["bucket"],
+    ]
+}
 
 /// Keeps a repository's identity when a write omits it, and asks for a new identity at a new location.
 pub(crate) struct KeepIdentity;
@@ -38,7 +48,7 @@ impl AdmissionStep for KeepIdentity {
         let Some(new) = request.new.as_mut() else {
             return Ok(());
         };
-        if new.kind != BackupRepositorySpec::KIND || !new.spec["s3"].is_null() {
+        if new.kind != BackupRepositorySpec::KIND {
             return Ok(());
         }
 
@@ -48,9 +58,17 @@ impl AdmissionStep for KeepIdentity {
             return Ok(());
         }
 
-        let at_same_place =
-            old.filter(|old| old.spec["path"] == new.spec["path"] && old.spec["s3"].is_null());
+        let at_same_place = old.filter(|old| location(&old.spec) == location(&new.spec));
         match (at_same_place, stored) {
+            // The writers check that the stated identity is at the new place.
+            (None, Some(stored)) if *stored != NEW_IDENTITY && !new.spec["s3"].is_null() => {
+                if written.is_none() {
+                    let identity = stored.as_str().unwrap_or_default();
+                    return Err(rejected(format!(
+                        "spec.identity: the repository's location changes; set the field to `{identity}` if the new location has the repository's data, or once to `new` to begin without the earlier backups"
+                    )));
+                }
+            }
             (None, _) => new.spec[FIELD] = json!(NEW_IDENTITY),
             (Some(old), Some(stored)) => {
                 new.spec[FIELD] = stored.clone();
@@ -64,7 +82,7 @@ impl AdmissionStep for KeepIdentity {
     }
 }
 
-/// The controller that marks the directories of repositories. Its queue keys are the repositories' names.
+/// The controller that marks the locations of repositories. Its queue keys are the repositories' names.
 pub(crate) struct RepositoryIdentities;
 
 /// Whether an earlier version, which had no identities, has stored backups in the repository.
@@ -77,20 +95,19 @@ fn has_unmarked_backups(cluster: &Cluster, repository: &Object<BackupRepositoryS
         })
 }
 
-/// Returns the identity of the directory `root`, after writing a new one if necessary.
+/// Returns the identity of a repository's location, after writing a new one if necessary.
 ///
-/// An empty directory that `has_backups` is a mount point. It stays unmarked, so that the writers refuse it.
-fn identify(root: &Path, has_backups: bool) -> Result<String, Error> {
-    if let Some(existing) = identity::read(root)? {
+/// An empty location that `has_backups` is a mount point or an emptied prefix. It stays unmarked, so that the writers
+/// refuse it.
+async fn identify(spec: &BackupRepositorySpec, has_backups: bool) -> Result<String, Error> {
+    let repository = Repository::open(spec)?;
+    if let Some(existing) = repository.read_identity().await? {
         return Ok(existing);
     }
 
     let created = Uuid::new_v4().to_string();
-    let is_empty = root
-        .read_dir()
-        .is_ok_and(|mut entries| entries.next().is_none());
-    if !(is_empty && has_backups) {
-        identity::write(root, &created)?;
+    if !(has_backups && repository.is_empty().await?) {
+        repository.write_identity(&created).await?;
     }
     Ok(created)
 }
@@ -108,22 +125,20 @@ impl Controller for RepositoryIdentities {
         let Some(repository) = cache.get::<BackupRepositorySpec>(name) else {
             return Ok(Action::Done);
         };
-        if repository.spec.s3.is_some() || repository.spec.known_identity().is_some() {
+        if repository.spec.known_identity().is_some() {
             return Ok(Action::Done);
         }
 
-        let root = repository.spec.path.clone();
         let has_backups = has_unmarked_backups(cluster, repository);
-        let identified = spawn_blocking(move || identify(&root, has_backups)).await;
-        match identified.map_err(ApiError::internal)? {
-            Ok(identity) => {
+        match timeout(TIMEOUT, Box::pin(identify(&repository.spec, has_backups))).await {
+            Ok(Ok(identity)) => {
                 let mut marked = repository.clone();
                 marked.spec.identity = Some(identity);
                 cluster.save(marked).await?;
                 Ok(Action::Done)
             }
-            // The repository's writers report a directory that is missing or read-only.
-            Err(_) => Ok(Action::RequeueAfter(RETRY_INTERVAL)),
+            // The repository's writers report a location that is missing or read-only.
+            Ok(Err(_)) | Err(_) => Ok(Action::RequeueAfter(RETRY_INTERVAL)),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The bucket controller: creates the buckets and volumes that applications declare, records what the S3 gateways
-//! observe, and has a deleted bucket or volume erased when its retention period ends.
+//! observe, and has a deleted bucket or volume erased after its retention period and its final backup.
 
 use std::time::Duration;
 
 use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, BucketUsage, storage_uid};
-use dujiang_api::deletion::RETENTION_FINALIZER;
+use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::replicated_volume::{MOUNT_PROCESS, ReplicatedVolumeSpec};
@@ -14,7 +14,9 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;
 use dujiang_control_core::cache::{ResourceCache, transaction};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
-use dujiang_control_core::deletion::{DependencyGraph, PURGE_FINALIZER};
+use dujiang_control_core::deletion::{
+    DependencyGraph, PURGE_FINALIZER, awaits_final_backup, final_backups,
+};
 use dujiang_control_core::error::ApiResult;
 use dujiang_store::Txn;
 use dujiang_types::HostId;
@@ -364,23 +366,24 @@ async fn reconcile_bucket<K: Conditions>(
         if observation.bucket.contains(&BucketReport::Erased)
             && bucket.status.inactive_copies.is_empty()
         {
-            cluster
-                .commit(
-                    Txn::new()
-                        .check(stored.key(), stored.metadata.revision)
-                        .delete(stored.key()),
-                )
-                .await?;
+            let mut txn = Txn::new()
+                .check(stored.key(), stored.metadata.revision)
+                .delete(stored.key());
+            let uid = &stored.metadata.uid;
+            let backups = &stored.status.backups;
+            final_backups::keep(cluster, &stored.to_document(), uid, backups, &mut txn)?;
+            cluster.commit(txn).await?;
             return Ok(None);
         }
     } else if let Some(spec) = declared {
         // Declaring a deleted bucket again restores it.
         bucket.metadata.deleted_at = None;
+        bucket.metadata.finalizers.remove(FINAL_BACKUP_FINALIZER);
         bucket.metadata.generation += u64::from(spec != stored.spec);
         bucket.spec = spec;
     } else if application
         .is_some_and(|application| application.metadata.finalizers.contains(PURGE_FINALIZER))
-        || is_expired(cluster, stored)
+        || is_expired(cluster, stored) && !awaits_final_backup(&stored.metadata)
     {
         bucket.status.phase = BucketPhase::Erasing;
     }

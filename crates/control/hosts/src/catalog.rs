@@ -182,7 +182,7 @@ impl Catalog {
             task.passwords = self.keys.volume_backup_passwords(&task.volume_uid);
         }
         if let Work::Member(task) = &mut work {
-            task.passwords = self.keys.volume_backup_passwords(&task.uid);
+            task.passwords = self.keys.volume_backup_passwords(task.backup_uid());
         }
 
         if let Work::Database { command, .. } = &mut work

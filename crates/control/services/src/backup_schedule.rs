@@ -58,9 +58,11 @@ impl Controller for BackupScheduler {
                 f64::from(is_overdue),
             ));
 
-            let is_busy = unfinished
-                .iter()
-                .any(|spec| spec.target.name == service.id());
+            // A deleted service gets its final backup instead.
+            let is_busy = service.metadata.deleted_at.is_some()
+                || unfinished
+                    .iter()
+                    .any(|spec| spec.target.name == service.id());
             if !is_busy && schedule.is_some_and(|schedule| history.is_due(schedule, cluster.now()))
             {
                 due.push(service);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::instances::UPDATED;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::{
@@ -11,11 +12,13 @@ use dujiang_api::settings::ConfigSpec;
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::{Cluster, admission};
 use serde_json::json;
 
 use crate::conditions::{self, Verdict, condition};
+use crate::final_backup;
 use crate::observation::{is_configured, observe};
 
 /// How often the members' reports are examined.
@@ -60,7 +63,13 @@ impl Controller for Services {
             }
         }
 
-        let action = if stored.metadata.deleted_at.is_some() {
+        let action = if awaits_final_backup(&stored.metadata) {
+            if final_backup::advance(cluster, stored, application).await? {
+                service.metadata.finalizers.remove(FINAL_BACKUP_FINALIZER);
+            }
+            service.status = stopped(stored, cluster);
+            Action::RequeueAfter(CHECK_INTERVAL)
+        } else if stored.metadata.deleted_at.is_some() {
             suspend(cluster, application).await?;
             service.status = stopped(stored, cluster);
             Action::Done
@@ -73,7 +82,7 @@ impl Controller for Services {
             Action::RequeueAfter(CHECK_INTERVAL)
         };
 
-        if service.status != stored.status {
+        if service != *stored {
             cluster.save(service).await?;
         }
         Ok(action)
@@ -143,8 +152,12 @@ async fn derive(
 }
 
 fn stopped(service: &Service, cluster: &Cluster) -> ServiceStatus {
-    let reason = "the service is deleted; `dujiang undelete` restores it".to_owned();
-    let verdict = (ConditionStatus::False, reason);
+    let reason = if awaits_final_backup(&service.metadata) {
+        "the service is deleted, and stops after its final backup; `dujiang undelete` restores it"
+    } else {
+        "the service is deleted; `dujiang undelete` restores it"
+    };
+    let verdict = (ConditionStatus::False, reason.to_owned());
 
     ServiceStatus {
         conditions: vec![condition(

@@ -8,6 +8,7 @@ mod backup_schedule;
 mod bindings;
 mod conditions;
 mod controller;
+mod final_backup;
 mod keys;
 mod members;
 mod observation;

@@ -14,7 +14,7 @@ use crate::{AccessClass, Kind, Object, ResourceSet};
 
 /// The repository of every unit that does not name another.
 pub const DEFAULT_REPOSITORY: &str = "default";
-/// The value of `spec.identity` that makes the platform accept the directory as it is now, even if it is empty.
+/// The value of `spec.identity` that makes the platform accept the directory or prefix as it is now, even if it is empty.
 pub const NEW_IDENTITY: &str = "new";
 
 /// The error for a path that is relative or contains `..`. The meaning of such a path depends on the process that opens
@@ -34,7 +34,7 @@ pub struct BackupRepositorySpec {
     /// An existing directory that all database and control hosts share, or the key prefix in the bucket.
     #[schema(value_type = String)]
     pub path: PathBuf,
-    /// Set by the platform, and stored in the directory's file `_identity`. A directory without this identity is refused. Omit the field to keep it, or set `new` to accept the directory as it is.
+    /// Set by the platform, and stored as `_identity` below `path`. A directory or prefix without this identity is refused. Omit the field to keep it, or set `new` to accept the location as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<String>,
     /// S3-compatible object storage, instead of a directory.
@@ -52,11 +52,18 @@ pub struct BackupRepositorySpec {
 }
 
 impl BackupRepositorySpec {
-    /// The identity that the repository's directory must have. `None` for a bucket, and until the platform has marked
-    /// the directory.
+    /// The identity that the repository's directory or prefix must have. `None` until the platform has marked it.
     pub fn known_identity(&self) -> Option<&str> {
-        let identity = self.identity.as_deref()?;
-        (self.s3.is_none() && identity != NEW_IDENTITY).then_some(identity)
+        let identity = self.identity.as_deref();
+        identity.filter(|identity| *identity != NEW_IDENTITY)
+    }
+
+    /// The directory or the `s3://` URL of the repository, for display to an operator.
+    pub fn location(&self) -> String {
+        match &self.s3 {
+            Some(s3) => format!("s3://{}{}", s3.bucket, self.path.display()),
+            None => self.path.display().to_string(),
+        }
     }
 
     /// Whether the application with this id may keep files in the repository.

@@ -64,6 +64,11 @@ pub struct FileBackup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub replaced_at: Option<Timestamp>,
+    /// When a bucket's objects began to be read, if that was after `time`. A bucket that is backed up after its
+    /// application's volume gets the time of the volume's backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub read_at: Option<Timestamp>,
     /// The version of the platform secret from which the backup's password is derived.
     pub key_version: u32,
 }

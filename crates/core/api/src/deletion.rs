@@ -1,10 +1,12 @@
-//! The platform's finalizers, the preview of a deletion, and the `Tombstone` kind.
+//! The platform's finalizers, the preview of a deletion, and the kinds `Tombstone` and `FinalBackup`.
 
+use dujiang_types::ScopeLevel;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
+use crate::bucket::FileBackup;
 use crate::platform::Empty;
 use crate::{AccessClass, Kind};
 
@@ -12,6 +14,7 @@ use crate::{AccessClass, Kind};
 /// owns is purged. No client can remove this finalizer.
 pub const RETENTION_FINALIZER: &str = "dujiang/retention";
 /// Keeps a deleted application until its database passwords are revoked and its units, volume and bucket are backed up.
+/// Also keeps a deleted bucket, volume or service until that resource is backed up.
 pub const FINAL_BACKUP_FINALIZER: &str = "dujiang/final-backup";
 
 /// What deleting a resource would affect. Resources are listed as `PLURAL/NAME`.
@@ -65,6 +68,49 @@ impl Kind for TombstoneSpec {
         &[("Resource", "/spec/key"), ("Path", "/spec/path")];
     const ACCESS: AccessClass = AccessClass::Platform;
     const WRITABLE: bool = false;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+}
+
+/// The last backup of a bucket, a volume or a service that has been purged. `dujiang app restore --backup` and
+/// `dujiang service restore --backup` restore it by its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinalBackupSpec {
+    /// The kind of the purged resource: `Bucket`, `ReplicatedVolume` or `Service`.
+    pub source_kind: String,
+    /// The name of the purged resource.
+    pub source_name: String,
+    /// The class of a purged service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// The backup is in the directory `_volumes/UID` of the repository `default`.
+    pub uid: String,
+    /// The UID of the environment that owned the data. In a later environment with the same name, only an
+    /// administrator can restore the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment_uid: Option<String>,
+    /// The backup.
+    pub backup: FileBackup,
+}
+
+impl Kind for FinalBackupSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "FinalBackup";
+    const PLURAL: &'static str = "finalbackups";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Kind", "/spec/source_kind"),
+        ("Source", "/spec/source_name"),
+        ("Backed up", "/spec/backup/time"),
+    ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+    const HOLDS_DATA: bool = true;
+    const OUTLIVES_SCOPE: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

@@ -24,6 +24,11 @@ pub const OBJECT_STORE: &str = "default";
 pub const LIVENESS_PATH: &str = "/-/healthy";
 /// The URL path of an S3 gateway's readiness probe, which reports whether the gateway can write to the store.
 pub const READINESS_PATH: &str = "/-/ready";
+/// The URL path at which an S3 gateway states how many more bytes fit into the caller's bucket.
+pub const ROOM_PATH: &str = "/-/room";
+/// The least number of bytes that any object counts for against a bucket's quota, so that the quota also bounds the
+/// metadata.
+pub const OBJECT_BYTES_MIN: u64 = 16 << 10;
 /// The number of hosts that run SeaweedFS: the smallest Raft group that survives the loss of a member.
 const SEAWEEDFS_HOSTS: usize = 3;
 const HOSTS_MAX: usize = 8;

@@ -258,7 +258,7 @@ params! {
     RestoreService = "restore-service", |params| service_target(&params.service), {
         /// The name of the service.
         pub service: AppId,
-        /// The ID of the backup.
+        /// The ID of one of the service's backups, or the name of a `FinalBackup` in the service's environment.
         pub backup: String,
         /// Whether to skip the backup of the current data, by which the restore could be undone.
         #[serde(default)]

@@ -15,6 +15,9 @@ pub struct MemberTask {
     pub application: AppId,
     /// The application's UID, which also names its restic repositories.
     pub uid: String,
+    /// For the final backup of a purged service, the UID that names the restic repositories instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_uid: Option<String>,
     /// The address of the member's sidecar.
     pub address: SocketAddr,
     /// The number of the member's volume.
@@ -26,6 +29,13 @@ pub struct MemberTask {
     pub passwords: VersionedSecret,
     /// What the task does.
     pub action: MemberAction,
+}
+
+impl MemberTask {
+    /// The UID that names the restic repositories of this task, and from which their passwords are derived.
+    pub fn backup_uid(&self) -> &str {
+        self.source_uid.as_ref().unwrap_or(&self.uid)
+    }
 }
 
 /// What a [`MemberTask`] does. The result of each action is a [`MemberOutcome`].

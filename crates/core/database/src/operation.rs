@@ -87,6 +87,10 @@ params! {
         /// Leaves the application's bucket as it is.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_bucket: bool,
+        /// The name of a `FinalBackup` in the application's environment. Only the volume or the bucket is restored, from
+        /// that backup.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub final_backup: Option<String>,
         /// The hosts that are confirmed to be powered off. The restore waits for the gateway of every other host.
         /// `former-hosts` stands for all removed hosts, including the hosts from before a restore of the whole
         /// platform.

@@ -6,6 +6,7 @@ use dujiang_api::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Decoded, Document, Kind, Object};
 use dujiang_types::{DcId, ObjectMeta, Scope, ScopeLevel};
@@ -83,6 +84,7 @@ inventory! {
     applications: ApplicationSpec,
     buckets: BucketSpec,
     replicated_volumes: ReplicatedVolumeSpec,
+    services: ServiceSpec,
     units: UnitSpec,
     hosts: HostSpec,
 }

@@ -1,10 +1,5 @@
 //! Limits the bytes that one application stores as files in backup repositories.
-//!
-//! The usage is recorded in the repositories, so that the record lasts as long as the files. Each host keeps its own
-//! total in the name of an empty object, and hosts therefore need no lock. For example, `file-usage/shop/10-0-0-7_65536`
-//! says that the host 10.0.0.7 has stored 65,536 bytes for the application `shop`. The usage is the sum over all hosts.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,11 +7,9 @@ use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_backup::Repository;
 use dujiang_backup::application_files::{self, FileError, FileRepository};
+use dujiang_backup::file_usage::{FileUsage, quota_gib, records_dir};
 use dujiang_types::error::chain;
 
-/// The label of a `BackupRepository` that sets the quota of each listed application, in GiB.
-const QUOTA_LABEL: &str = "files-quota-gib";
-const QUOTA_GIB_DEFAULT: u64 = 10;
 /// A smaller file counts as this many bytes, which also limits the number of files.
 const FILE_BYTES_MIN: u64 = 64 << 10;
 
@@ -39,20 +32,6 @@ pub(crate) struct FileQuota {
     pub(crate) repositories: Vec<Object<BackupRepositorySpec>>,
 }
 
-/// Splits the name of a usage record into the host and the host's total in bytes.
-fn parse_record(name: &str) -> Option<(&str, u64)> {
-    let (host, bytes) = name.split_once('_')?;
-    Some((host, bytes.parse().ok()?))
-}
-
-/// Adds `records` to the totals by host. A host's total only grows, so the largest record is the current record.
-fn merge_records(totals: &mut BTreeMap<String, u64>, records: &[String]) {
-    for (host, bytes) in records.iter().filter_map(|name| parse_record(name)) {
-        let total = totals.entry(host.to_owned()).or_default();
-        *total = bytes.max(*total);
-    }
-}
-
 fn not_stored(repository: &str, error: &dujiang_backup::Error) -> FileError {
     FileError::NotStored(format!("{repository}: {}", chain(error)))
 }
@@ -60,10 +39,7 @@ fn not_stored(repository: &str, error: &dujiang_backup::Error) -> FileError {
 impl FileQuota {
     fn check(&self, bytes: u64) -> Result<(), UploadError> {
         for repository in &self.repositories {
-            let gib: u64 = match repository.metadata.labels.get(QUOTA_LABEL) {
-                Some(text) => text.parse().unwrap_or(0),
-                None => QUOTA_GIB_DEFAULT,
-            };
+            let gib = quota_gib(repository);
             if bytes > gib.saturating_mul(1 << 30) {
                 let repository = repository.id().to_owned();
                 return Err(UploadError::QuotaExceeded { gib, repository });
@@ -83,8 +59,8 @@ impl FileQuota {
         name: &str,
         content: &[u8],
     ) -> Result<(), UploadError> {
-        let dir = format!("file-usage/{}", self.application);
-        let mut totals = BTreeMap::new();
+        let dir = records_dir(&self.application);
+        let mut usage = FileUsage::default();
         let mut listings = Vec::new();
         for resource in &self.repositories {
             let id = resource.id();
@@ -94,12 +70,12 @@ impl FileQuota {
                 .list(&dir)
                 .await
                 .map_err(|error| not_stored(id, &error))?;
-            merge_records(&mut totals, &records);
+            usage.merge(&records);
             listings.push((id, repository, records));
         }
 
         let bytes = FILE_BYTES_MIN.max(content.len() as u64);
-        self.check(totals.values().copied().fold(bytes, u64::saturating_add))?;
+        self.check(usage.total().saturating_add(bytes))?;
 
         // A failed upload counts only if it has left a copy. Its retry is then a repair, which does not count.
         let mut result = application_files::put(targets, name, content).await;
@@ -108,7 +84,7 @@ impl FileQuota {
         }
 
         let host = self.host.to_string().replace(['.', ':'], "-");
-        let total = bytes.saturating_add(totals.get(&host).copied().unwrap_or(0));
+        let total = bytes.saturating_add(usage.of_host(&host));
         let prefix = format!("{host}_");
         let key = format!("{dir}/{prefix}{total}");
         for (id, repository, records) in &listings {
@@ -135,6 +111,7 @@ mod tests {
     use std::fs;
 
     use dujiang_api::platform::Empty;
+    use dujiang_backup::file_usage::{QUOTA_GIB_DEFAULT, QUOTA_LABEL};
     use serde_json::json;
 
     use super::*;

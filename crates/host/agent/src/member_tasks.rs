@@ -55,7 +55,10 @@ impl LocalMember<'_> {
             MemberAction::Restore(backup) => self.read_backup(DataScript::Restore, backup).await?,
             MemberAction::Forget(backups) => {
                 for backup in backups {
-                    self.restic(backup.key_version)?.forget(&backup.id).await?;
+                    self.restic(backup.key_version)
+                        .await?
+                        .forget(&backup.id)
+                        .await?;
                 }
                 String::new()
             }
@@ -75,13 +78,19 @@ impl LocalMember<'_> {
         })
     }
 
-    fn restic(&self, key_version: u32) -> io::Result<Restic> {
+    async fn restic(&self, key_version: u32) -> io::Result<Restic> {
         let request = self.request;
         let repository = request
             .repository
             .as_ref()
             .ok_or(io::ErrorKind::InvalidInput)?;
-        let mut restic = Restic::open(repository, &request.uid, &request.passwords, key_version)?;
+        let mut restic = Restic::open(
+            repository,
+            request.backup_uid(),
+            &request.passwords,
+            key_version,
+        )
+        .await?;
         restic.file = BACKUP_FILE;
         Ok(restic)
     }
@@ -107,7 +116,7 @@ impl LocalMember<'_> {
     /// Stores the output of the `backup` script, and keeps the snapshot only if the `verify` script can restore it.
     async fn back_up(&self) -> io::Result<MemberOutcome> {
         let key_version = self.request.passwords.active().number;
-        let restic = self.restic(key_version)?;
+        let restic = self.restic(key_version).await?;
         restic.prepare().await?;
 
         let time = Timestamp::now();
@@ -126,6 +135,7 @@ impl LocalMember<'_> {
             time,
             bytes,
             replaced_at: None,
+            read_at: None,
             key_version,
         };
         match self.read_backup(DataScript::Verify, &backup).await {
@@ -143,7 +153,7 @@ impl LocalMember<'_> {
 
     /// Passes a backup to a script, which sees the end of its input only if restic has found no damage.
     async fn read_backup(&self, script: DataScript, backup: &FileBackup) -> io::Result<String> {
-        let restic = self.restic(backup.key_version)?;
+        let restic = self.restic(backup.key_version).await?;
         let (output_sender, output) = oneshot::channel();
         let (confirm, confirmed) = oneshot::channel();
 

@@ -1,7 +1,9 @@
-//! Sends the deletion of one resource and prints its outcome.
+//! Sends the deletion of one resource, or gives up its final backup, and prints the outcome.
 
+use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_client::{Client, Method, Precondition, StatusCode};
 use dujiang_types::Failure;
+use reqwest::Response;
 use serde_json::{Value, json};
 
 use crate::operations;
@@ -46,15 +48,7 @@ pub(crate) async fn delete(
 
     let outcome = match response.status() {
         StatusCode::ACCEPTED if args.dry_run => "requires approval",
-        StatusCode::ACCEPTED => {
-            let pending = response
-                .json()
-                .await
-                .map_err(|error| Failure::because("cannot decode the response", &error))?;
-            return args
-                .output
-                .print(&pending, || operations::print(&pending, Format::Table));
-        }
+        StatusCode::ACCEPTED => return print_pending(args, response).await,
         StatusCode::OK => "is marked for deletion",
         _ => "deleted",
     };
@@ -64,4 +58,53 @@ pub(crate) async fn delete(
     args.output.print(&result, || {
         output::line(format_args!("{plural}/{name} {outcome}{suffix}"))
     })
+}
+
+/// Removes the finalizer that keeps a deleted resource until its final backup has succeeded.
+pub(crate) async fn skip_final_backup(
+    args: &DeleteOptions,
+    client: &Client,
+    plural: &str,
+    name: &str,
+) -> Result<(), Failure> {
+    let (client, name) = client.resolve(name)?;
+    let path = format!("/v1/{plural}/{name}");
+    let stored: Value = client.get(&path).await?;
+
+    let finalizers = stored["metadata"]["finalizers"].as_array();
+    let (skipped, kept): (Vec<&Value>, Vec<&Value>) = finalizers
+        .into_iter()
+        .flatten()
+        .partition(|finalizer| *finalizer == FINAL_BACKUP_FINALIZER);
+    if skipped.is_empty() {
+        let message = format!("{plural}/{name} does not wait for a final backup");
+        return Err(Failure::rejected(message).hint("delete it without --skip-final-backup"));
+    }
+
+    let input = json!({"metadata": {"finalizers": kept}, "spec": stored["spec"]});
+    let response = client
+        .request(Method::PUT, &path)
+        .body(&input)
+        .send()
+        .await?;
+    if response.status() == StatusCode::ACCEPTED {
+        return print_pending(args, response).await;
+    }
+
+    let result: Value = json!({"kind": plural, "name": name, "deleted": false});
+    args.output.print(&result, || {
+        output::line(format_args!(
+            "{plural}/{name} will be purged without a final backup"
+        ))
+    })
+}
+
+/// Prints the operation that awaits approval.
+async fn print_pending(args: &DeleteOptions, response: Response) -> Result<(), Failure> {
+    let pending = response
+        .json()
+        .await
+        .map_err(|error| Failure::because("cannot decode the response", &error))?;
+    args.output
+        .print(&pending, || operations::print(&pending, Format::Table))
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::object_store::OBJECT_BYTES_MIN;
 use dujiang_api::replicated_volume::MARKER_FILE;
-use dujiang_assignment::{AssignedBucket, BucketReport, VolumeState};
+use dujiang_assignment::{BucketReport, VolumeState};
 use dujiang_service::lock;
 use dujiang_service::s3::xml;
 use dujiang_types::error::chain;
@@ -21,12 +22,6 @@ use crate::listing::{SeaweedBucket, Walk};
 use crate::request::S3Request;
 use crate::upstream::Upstream;
 
-/// The least number of bytes that any object counts for against a bucket's quota, so that the quota also bounds the
-/// metadata.
-const OBJECT_BYTES_MIN: u64 = 16 << 10;
-/// By how much a shared volume may exceed its quota to complete a file. No open file can be larger, because an instance
-/// buffers its open files in this much disk space.
-const OVERDRAFT_BYTES: u64 = 2 << 30;
 /// The shortest time between two attempts to create, measure or erase a bucket. It limits the listings of a bucket that
 /// is being written.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -70,6 +65,13 @@ struct State {
 }
 
 impl State {
+    /// The bytes that still fit into the quota. Fails if the usage is not known yet.
+    fn room(&self, quota_bytes: u64) -> Result<u64, Error> {
+        let listed = self.listed_bytes.ok_or(Error::Incomplete)?;
+        let used = listed.saturating_add(self.written_bytes + self.in_flight_bytes);
+        Ok(quota_bytes.saturating_sub(used))
+    }
+
     fn is_stale(&self) -> bool {
         let interval = INTERVAL_MIN.max(self.listing_time * PAUSE_FACTOR);
         self.attempted_at.is_none_or(|at| at.elapsed() >= interval)
@@ -134,35 +136,33 @@ impl Bucket {
     pub(crate) async fn reserve(
         &self,
         upstream: &Upstream,
-        request: &S3Request,
         bytes: u64,
-        assigned: &AssignedBucket,
+        quota_bytes: u64,
     ) -> Result<Reservation<'_>, Error> {
+        self.measure_if_quick(upstream).await;
+        self.try_reserve(bytes.max(OBJECT_BYTES_MIN), quota_bytes)
+    }
+
+    /// The bytes that still fit into the quota, for a writer that asks before it writes.
+    pub(crate) async fn room(&self, upstream: &Upstream, quota_bytes: u64) -> Result<u64, Error> {
+        self.measure_if_quick(upstream).await;
+
+        // Objects may have been deleted through another gateway.
+        let mut state = lock(&self.state);
+        state.is_dirty = true;
+        state.room(quota_bytes)
+    }
+
+    async fn measure_if_quick(&self, upstream: &Upstream) {
         let is_quick = lock(&self.state).listing_time < WAIT_MAX;
         if is_quick {
             self.reconcile(upstream, BucketPhase::Active).await;
         }
-
-        let charged = bytes.max(OBJECT_BYTES_MIN);
-        let reserved = self.try_reserve(charged, assigned.quota_bytes);
-
-        // s3fs stores an empty object when a shell opens a file with `>`, and the content at each `close`, whose result
-        // the shell ignores. The quota therefore refuses the opening, but not the content of a file that exists.
-        let is_content = assigned.is_mounted && bytes > 0 && request.query.is_empty();
-        if is_content && matches!(reserved, Err(Error::QuotaExceeded)) {
-            let head = S3Request::new(Method::HEAD, &request.key);
-            if Box::pin(upstream.call(&self.uid, head)).await?.is_some() {
-                return self.try_reserve(charged, assigned.quota_bytes + OVERDRAFT_BYTES);
-            }
-        }
-        reserved
     }
 
     fn try_reserve(&self, bytes: u64, quota_bytes: u64) -> Result<Reservation<'_>, Error> {
         let mut state = lock(&self.state);
-        let listed = state.listed_bytes.ok_or(Error::Incomplete)?;
-        let used = listed.saturating_add(state.written_bytes + state.in_flight_bytes);
-        if bytes > quota_bytes.saturating_sub(used) {
+        if bytes > state.room(quota_bytes)? {
             // Objects may have been deleted through another gateway.
             state.is_dirty = true;
             return Err(Error::QuotaExceeded);

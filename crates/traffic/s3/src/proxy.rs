@@ -8,7 +8,7 @@ use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH};
+use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH, ROOM_PATH};
 use dujiang_assignment::{AssignedBucket, bucket_name};
 use dujiang_pki::{Peer, Role};
 use dujiang_service::lock;
@@ -33,6 +33,12 @@ use crate::upstream::send;
 const DELETIONS_MAX: usize = 1_000;
 const CONCURRENT_DELETIONS: usize = 16;
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
+/// By how much the uploads of a shared volume may exceed the quota. The sidecar has admitted their content at `write`,
+/// and a refusal at `close` could go unnoticed. Only instances that fill the last room at the same time keep using this
+/// margin, which is the disk space in which an instance buffers its open files.
+const OVERDRAFT_BYTES: u64 = 2 << 30;
+const NO_BUCKET: Error =
+    Error::AccessDenied("the application has no bucket; declare `bucket` in dujiang.yaml");
 
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
     let readiness = |State(gateway): State<Arc<Gateway>>,
@@ -57,6 +63,7 @@ pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
     Router::new()
         .route(LIVENESS_PATH, get(StatusCode::OK))
         .route(READINESS_PATH, get(readiness))
+        .route(ROOM_PATH, get(room))
         .fallback(serve)
         .with_state(gateway)
 }
@@ -69,6 +76,25 @@ fn bucket_of<'a>(buckets: &'a Buckets, peer: &Peer) -> Option<&'a (AssignedBucke
     })
 }
 
+async fn room(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(peer): Extension<Peer>,
+) -> Result<String, Error> {
+    let buckets = gateway.buckets();
+    let (assigned, bucket) = bucket_of(&buckets, &peer).ok_or(NO_BUCKET)?;
+    let room = bucket.room(&gateway.upstream, assigned.quota_bytes).await?;
+    Ok(room.to_string())
+}
+
+/// The usage up to which the gateway accepts an upload with these headers.
+fn limit_bytes(assigned: &AssignedBucket, headers: &HeaderMap) -> u64 {
+    if assigned.is_mounted && header_text(headers, "user-agent").starts_with("s3fs/") {
+        assigned.quota_bytes + OVERDRAFT_BYTES
+    } else {
+        assigned.quota_bytes
+    }
+}
+
 async fn serve(
     State(gateway): State<Arc<Gateway>>,
     Extension(peer): Extension<Peer>,
@@ -76,9 +102,7 @@ async fn serve(
     request: Request,
 ) -> Result<Response, Error> {
     let buckets = gateway.buckets();
-    let (assigned, bucket) = bucket_of(&buckets, &peer).ok_or(Error::AccessDenied(
-        "the application has no bucket; declare `bucket` in dujiang.yaml",
-    ))?;
+    let (assigned, bucket) = bucket_of(&buckets, &peer).ok_or(NO_BUCKET)?;
 
     let (parts, body) = request.into_parts();
     let query = parse_query(parts.uri.query().unwrap_or_default())?;
@@ -111,7 +135,8 @@ async fn serve(
                 Box::pin(list(&gateway, bucket, &assigned.id, *request)).await
             } else {
                 let payload = Box::pin(Payload::new(&parts.headers, body, &mut request)).await?;
-                Box::pin(forward(&gateway, bucket, assigned, *request, payload)).await
+                let limit = limit_bytes(assigned, &parts.headers);
+                Box::pin(forward(&gateway, bucket, limit, *request, payload)).await
             };
             result.map(|response| renaming.apply(response))
         }
@@ -170,7 +195,7 @@ async fn list(
 async fn forward(
     gateway: &Gateway,
     bucket: &Bucket,
-    assigned: &AssignedBucket,
+    limit_bytes: u64,
     request: S3Request,
     mut payload: Payload,
 ) -> Result<Response, Error> {
@@ -190,7 +215,7 @@ async fn forward(
         let bytes = payload
             .length
             .max(copied_bytes(gateway, bucket, &request).await?);
-        Some(bucket.reserve(upstream, &request, bytes, assigned).await?)
+        Some(bucket.reserve(upstream, bytes, limit_bytes).await?)
     } else {
         (!method.is_safe()).then(|| bucket.track_change())
     };

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,8 +13,10 @@ use dujiang_api::bindings::{BUCKET_REGION, Ports};
 use dujiang_service::sandbox::Sandbox;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::bucket_quota::Relay;
 use crate::context::Context;
 
 const MOUNT_PATH: &str = "/shared";
@@ -24,14 +27,18 @@ const UNANSWERED_PROBES_MAX: u32 = 2;
 /// s3fs insists on a writable directory as its mount point, although the file system is already mounted elsewhere.
 const UNUSED_MOUNT_POINT: &str = "/dev/shm";
 /// * `nonempty` accepts the unused mount point if the data directory of the platform is below that path.
+/// * With `big_writes`, one message through the [`Relay`] carries 128 KiB instead of 4 KiB.
 /// * With `nomultipart`, a file is one upload, which leaves nothing behind if it fails.
 /// * `nocopyapi` is needed because SeaweedFS cannot copy a folder marker.
 /// * `complement_stat`, `umask` and `uid` open the objects that the S3 API or another host's user ID has written.
 /// * The default of `stat_cache_expire` would hide another instance's changes for 15 minutes.
-const OPTIONS: &str = "use_path_request_style,sigv4,auto_unmount,nonempty,nomultipart,nocopyapi,complement_stat,umask=0077,stat_cache_expire=1";
+const OPTIONS: &str = "use_path_request_style,sigv4,auto_unmount,nonempty,big_writes,nomultipart,nocopyapi,complement_stat,umask=0077,stat_cache_expire=1";
 
 /// The process that serves `/shared`. Dropping this value kills the process.
-pub(crate) struct BucketMount(Child);
+pub(crate) struct BucketMount {
+    engine: Child,
+    _relay: JoinSet<()>,
+}
 
 impl BucketMount {
     /// Adds the directory to `sandbox`, whose program runs as `uid`. A program that starts before s3fs is ready waits.
@@ -69,13 +76,22 @@ impl BucketMount {
             ports.bucket
         );
 
-        Command::from(sandbox.mount_fuse(MOUNT_PATH, ENGINE, &variables)?)
+        let (command, device) = sandbox.mount_fuse(MOUNT_PATH, ENGINE, &variables)?;
+        let (relay, socket) = Relay::new(device)?;
+        let engine = Command::from(command)
             .args([&context.name, UNUSED_MOUNT_POINT, "-f", "-o", &options])
+            .stdin(OwnedFd::from(socket))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
-            .spawn()
-            .map(Self)
+            .spawn()?;
+
+        let mut tasks = JoinSet::new();
+        tasks.spawn(relay.run(sandbox.network().clone(), ports.bucket));
+        Ok(Self {
+            engine,
+            _relay: tasks,
+        })
     }
 
     /// Waits until s3fs exits or hangs, and returns the reason. A mount cannot be repaired, so the instance must then
@@ -89,11 +105,11 @@ impl BucketMount {
 
     async fn exited(&mut self) -> io::Error {
         let (output, errors) = tokio::join!(
-            last_line(self.0.stdout.as_mut()),
-            last_line(self.0.stderr.as_mut())
+            last_line(self.engine.stdout.as_mut()),
+            last_line(self.engine.stderr.as_mut())
         );
 
-        match self.0.wait().await {
+        match self.engine.wait().await {
             Ok(status) => io::Error::other(format!(
                 "the mount of {MOUNT_PATH} has ended with {status}; its last message was: {}",
                 errors.or(output).unwrap_or_default()

@@ -15,6 +15,7 @@
 
 mod bucket;
 mod bucket_mount;
+mod bucket_quota;
 mod cache;
 mod context;
 mod database;

@@ -127,6 +127,7 @@ pub(super) fn run_member_task(
                 time: world.now(),
                 bytes: 0,
                 replaced_at: None,
+                read_at: None,
                 key_version: task.passwords.active().number,
             })
         }

@@ -44,6 +44,7 @@ pub(super) fn run_volume_task(task: &VolumeTask, world: &WorldState) -> Result<V
             time: world.now(),
             bytes: 0,
             replaced_at: None,
+            read_at: None,
             key_version: task.passwords.active().number,
         })),
         VolumeAction::Restore(backup) if world.damaged_file_backups.contains(&backup.id) => {

@@ -288,6 +288,7 @@ impl Operator {
             keep_volume: false,
             restore_volume: false,
             keep_bucket: false,
+            final_backup: None,
             fenced: vec![FORMER_HOSTS.to_owned()],
         })
     }

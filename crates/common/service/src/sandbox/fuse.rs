@@ -1,7 +1,9 @@
 //! Mounts a FUSE file system whose engine has no more privileges than the sandboxed program.
 //!
-//! The supervisor opens `/dev/fuse` and mounts it in the sandbox's mount namespace. The engine gets the open device as its
-//! standard input. libfuse 2 cannot use a descriptor directly, but with the option `auto_unmount` it asks `fusermount`
+//! The supervisor opens `/dev/fuse` and mounts it in the sandbox's mount namespace. The engine gets the open device, or a
+//! relay to it, as its standard input.
+//!
+//! libfuse 2 cannot use a descriptor directly, but with the option `auto_unmount` it asks `fusermount`
 //! for one. In the engine's view, `fusermount` is therefore a script that returns the standard input.
 
 use std::fs::{self, File};

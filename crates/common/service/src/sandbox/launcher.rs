@@ -418,13 +418,14 @@ impl Sandbox {
     /// Shows a FUSE file system at `target` to all later commands, and returns the command of its `engine`. The engine has
     /// the program's user, network and limits, and a process namespace of its own. It needs the option `auto_unmount`.
     ///
-    /// Drop the command after spawning it, so that accesses fail instead of waiting if the engine exits.
+    /// Also returns the open device. The engine's standard input must be that device, or a socket that relays the
+    /// device's messages. Close the device when the engine exits, so that accesses fail instead of waiting.
     pub fn mount_fuse(
         &mut self,
         target: &str,
         engine: &str,
         variables: &BTreeMap<String, String>,
-    ) -> io::Result<Command> {
+    ) -> io::Result<(Command, fs::File)> {
         let Some(Ok(volume)) = self.disk.as_ref().map(|disk| &disk.volume) else {
             return Err(io::Error::other(
                 "the host needs an agent that runs as root, with namespaces, cgroups and loop devices",
@@ -434,12 +435,11 @@ impl Sandbox {
 
         let common = self.mounts.len();
         self.mounts.extend(fuse.engine_mounts);
-        let mut command = self.command(engine, variables);
-        command.stdin(fuse.device);
+        let command = self.command(engine, variables);
 
         self.mounts.truncate(common);
         self.mounts.push(Mount::writable(fuse.dir).at(target));
-        Ok(command)
+        Ok((command, fuse.device))
     }
 
     /// Like [`Self::command`], for a program of the platform that becomes the sandbox's user by itself. It has no environment.

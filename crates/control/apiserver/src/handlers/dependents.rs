@@ -6,6 +6,7 @@ use dujiang_api::Kind as _;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::Dependents;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::deletion::DependencyGraph;
@@ -37,6 +38,9 @@ pub(super) async fn dependents(
                 .get::<UnitSpec>(part.id())
                 .map(|unit| unit.spec.repository()),
             BucketSpec::KIND | ReplicatedVolumeSpec::KIND => Some(DEFAULT_REPOSITORY),
+            ApplicationSpec::KIND if part.spec["members"]["scripts"]["backup"].is_array() => {
+                Some(DEFAULT_REPOSITORY)
+            }
             _ => None,
         };
         repository.is_some_and(|name| resources.get::<BackupRepositorySpec>(name).is_none())

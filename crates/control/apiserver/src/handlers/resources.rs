@@ -220,12 +220,10 @@ pub(super) async fn put(
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
     let kind = app.kind(&plural)?;
-    if !kind.info.writable {
-        return Err(ApiError::new(
-            Code::MethodNotAllowed,
-            format!("{plural} cannot be written with PUT"),
-        ));
-    }
+    check_writable(
+        kind,
+        app.unguarded_snapshot().document(&kind.info.plural, &name),
+    )?;
 
     let mut input = body.for_admission()?;
     scopes::default_scope(&app, kind, &name, &requested, &mut input).await?;
@@ -284,6 +282,19 @@ pub(super) async fn delete(
     .await
 }
 
+/// Fails with 405 for a kind that only the platform writes. The exception is a resource that awaits its final backup,
+/// of which admission accepts only the write that gives up the backup.
+fn check_writable(kind: &DynKind, stored: Option<&Document>) -> ApiResult<()> {
+    if kind.info.writable
+        || stored.is_some_and(|stored| deletion::awaits_final_backup(&stored.metadata))
+    {
+        return Ok(());
+    }
+
+    let detail = format!("{} cannot be written with PUT", kind.info.plural);
+    Err(ApiError::new(Code::MethodNotAllowed, detail))
+}
+
 /// Admits and commits a put, or a deletion if `input` is `None`. The store layer adds the audit entry.
 async fn write(
     app: &App,
@@ -297,6 +308,9 @@ async fn write(
     let precondition = Precondition::of(headers)?;
     transaction(|| async {
         let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
+        if input.is_some() {
+            check_writable(kind, request.old.as_ref())?;
+        }
         precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
         if !cascade {

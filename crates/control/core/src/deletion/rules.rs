@@ -4,6 +4,7 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, DynKind, Kind as _};
 use dujiang_store::{Txn, resources};
@@ -71,23 +72,43 @@ pub fn admit_deletion(
 
     metadata.deleted_at.get_or_insert(cluster.now());
     // The garbage collector also revokes the roles in a scope.
-    if !impact.parts.is_empty() || !impact.retained.is_empty() || defined_scope(document).is_some()
-    {
+    let is_retained = !impact.parts.is_empty()
+        || !impact.retained.is_empty()
+        || defined_scope(document).is_some();
+    if is_retained {
         metadata.finalizers.insert(RETENTION_FINALIZER.to_owned());
-        metadata.generation += 1;
     }
-    let backed_up = [UnitSpec::KIND, BucketSpec::KIND, ReplicatedVolumeSpec::KIND];
-    if impact
-        .parts
-        .iter()
-        .any(|part| backed_up.contains(&part.kind.as_ref()))
-    {
+
+    // The generation tells the final backups of two deletions apart.
+    let is_backed_up = needs_final_backup(document, &impact.parts);
+    if is_backed_up {
         metadata
             .finalizers
             .insert(FINAL_BACKUP_FINALIZER.to_owned());
     }
+    metadata.generation += u64::from(is_retained || is_backed_up);
 
     Ok(marked)
+}
+
+/// Whether a resource or one of its parts has data that the platform can back up.
+fn needs_final_backup(document: &Document, parts: &[&Document]) -> bool {
+    let has_files = |resource: &Document| {
+        resource.kind == BucketSpec::KIND || resource.kind == ReplicatedVolumeSpec::KIND
+    };
+    let has_script = |part: &Document| !part.spec["members"]["scripts"]["backup"][0].is_null();
+
+    has_files(document)
+        || parts.iter().any(|part| {
+            has_files(part)
+                || part.kind == UnitSpec::KIND
+                || document.kind == ServiceSpec::KIND && has_script(part)
+        })
+}
+
+/// Whether a resource is deleted, and still needs its final backup.
+pub fn awaits_final_backup(metadata: &ObjectMeta) -> bool {
+    metadata.deleted_at.is_some() && metadata.finalizers.contains(FINAL_BACKUP_FINALIZER)
 }
 
 /// Fails with 409 if deleting the resource would delete others, which the caller has not confirmed.
@@ -121,7 +142,10 @@ pub fn admit_write(
 
     match old {
         None => tombstones::check_name(cluster, new)?,
-        Some(old) if graph.cascades(old) && graph.is_deleted(old) => {
+        Some(old)
+            if graph.cascades(old) && graph.is_deleted(old)
+                || awaits_final_backup(&old.metadata) =>
+        {
             let before = &old.metadata.finalizers;
             let after = &new.metadata.finalizers;
             let is_removable = |finalizer: &String| match finalizer.as_str() {

@@ -15,7 +15,7 @@ use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
 
 use super::restore::archive;
-use super::task::{self, COPY_TIMEOUT_S, Outcome};
+use super::task::{self, COPY_TIMEOUT_S, Outcome, Sources};
 use crate::file_backups::{BACKUPS_MAX, repository, retention};
 
 const NOTHING_TO_BACK_UP: &str =
@@ -166,8 +166,15 @@ async fn back_up<K: BucketBacked>(
 
     let cluster = &ctx.cluster.clone();
     let uid = storage_uid(&files);
-    let mut backup = match task::poll(cluster, operation, &files, uid, VolumeAction::BackUp, None)
-        .await?
+    let mut backup = match task::poll(
+        cluster,
+        operation,
+        &files,
+        uid,
+        VolumeAction::BackUp,
+        Sources::default(),
+    )
+    .await?
     {
         Outcome::Running => return Ok(Progress::Waiting),
         Outcome::Done(backup) => backup.ok_or_else(|| {
@@ -182,6 +189,7 @@ async fn back_up<K: BucketBacked>(
     if let Some(of_volume) = &state.backup
         && last.is_none_or(|last| last.time < of_volume.time)
     {
+        backup.read_at = Some(backup.time);
         backup.time = of_volume.time;
     }
 
@@ -223,7 +231,7 @@ async fn expire<K: BucketBacked>(
         &files,
         storage_uid(&files),
         action,
-        None,
+        Sources::default(),
     )
     .await?
     {

@@ -4,4 +4,4 @@
 pub(crate) mod backup;
 pub(crate) mod restore;
 pub(crate) mod schedule;
-mod task;
+pub(crate) mod task;

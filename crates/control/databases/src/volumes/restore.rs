@@ -5,16 +5,20 @@
 //!
 //! A restored database refers to files that were written after their last backup. A bucket therefore also gets the
 //! objects that were written up to the restored time. The blocks of a volume have no times, so the user must choose.
+//!
+//! The final backup of a purged volume or bucket is restored in the same way, and without the databases.
 
-use dujiang_api::Object;
 use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid};
+use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::volume_task::{Additions, VolumeAction};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::deletion::final_backups;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Context, Lock, wait};
 use dujiang_database::operation::RestoreApplication;
@@ -23,7 +27,7 @@ use dujiang_types::HostId;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 
-use super::task::{self, Outcome};
+use super::task::{self, Outcome, Sources};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VolumeStep {
@@ -37,7 +41,10 @@ fn files_of<'a, K: BucketBacked>(
     cache: &'a ResourceCache,
     params: &RestoreApplication,
 ) -> Option<&'a Object<K>> {
-    let is_kept = if task::is_bucket::<K>() {
+    let id = params.application.as_str();
+    let is_kept = if let Some(name) = &params.final_backup {
+        final_backups::find(cache, id, name).is_none_or(|record| record.spec.source_kind != K::KIND)
+    } else if task::is_bucket::<K>() {
         params.keep_bucket
     } else {
         params.keep_volume
@@ -46,7 +53,6 @@ fn files_of<'a, K: BucketBacked>(
         return None;
     }
 
-    let id = params.application.as_str();
     K::declared_by(cache.get::<ApplicationSpec>(id)?)?;
     cache.get::<K>(id)
 }
@@ -55,6 +61,55 @@ fn files_of<'a, K: BucketBacked>(
 pub(crate) fn replaces_files(cache: &ResourceCache, params: &RestoreApplication) -> bool {
     files_of::<ReplicatedVolumeSpec>(cache, params).is_some()
         || files_of::<BucketSpec>(cache, params).is_some()
+}
+
+/// The `FinalBackup` that the request names. Fails if that backup cannot be restored into the application.
+pub(crate) fn final_backup(
+    cluster: &Cluster,
+    params: &RestoreApplication,
+) -> ApiResult<Option<Object<FinalBackupSpec>>> {
+    let Some(name) = &params.final_backup else {
+        return Ok(None);
+    };
+    let selects_data = params.time.is_some() || params.only.is_some() || params.source.is_some();
+    if selects_data || params.keep_volume || params.keep_bucket {
+        return Err(rejected(
+            "--backup restores only that backup, so it excludes --to, --unit, --into, --keep-volume and --keep-bucket",
+        ));
+    }
+
+    let cache = cluster.unguarded_snapshot();
+    let Some(record) = final_backups::find(&cache, params.application.as_str(), name) else {
+        return Err(rejected(format!(
+            "this environment has no final backup {name}; `dujiang get finalbackups` lists them"
+        )));
+    };
+
+    let field = match record.spec.source_kind.as_str() {
+        BucketSpec::KIND => BucketSpec::FIELD,
+        ReplicatedVolumeSpec::KIND => ReplicatedVolumeSpec::FIELD,
+        _ => {
+            return Err(rejected(format!(
+                "{name} is the backup of a service; use `dujiang service restore`"
+            )));
+        }
+    };
+    if !replaces_files(&cache, params) {
+        return Err(rejected(format!(
+            "the application has no {field} for {name}; declare it in dujiang.yaml, and deploy first"
+        )));
+    }
+
+    let bytes = record.spec.backup.bytes;
+    if files_of::<ReplicatedVolumeSpec>(&cache, params)
+        .is_some_and(|volume| volume.spec.quota_bytes() < bytes)
+    {
+        return Err(rejected(format!(
+            "{name} needs a volume of {} MiB; raise volume.quota_mib, and deploy first",
+            bytes.div_ceil(1 << 20)
+        )));
+    }
+    Ok(Some(record.clone()))
 }
 
 pub(crate) fn lock(cache: &ResourceCache, params: &RestoreApplication) -> Option<Lock> {
@@ -83,23 +138,60 @@ fn summary<K: BucketBacked>(
     };
 
     task::check_support::<K>(cluster)?;
-    let chosen = choose_backup(files, params)?;
-    let backup = task::describe(chosen);
-    let name = files.name();
-
-    if !task::is_bucket::<K>() && !params.restore_volume && !is_exact(chosen, params) {
+    let (backup, sources) = plan(cluster, files, params)?;
+    let is_accepted = params.restore_volume || params.final_backup.is_some();
+    if !task::is_bucket::<K>() && !is_accepted && !is_exact(&backup, params) {
         return Err(rejected(format!(
-            "the volume can return only to {backup}, which lacks the later changes; add --restore-volume to accept that, or --keep-volume to leave the volume as it is"
+            "the volume can return only to {}, which lacks the later changes; add --restore-volume to accept that, or --keep-volume to leave the volume as it is",
+            task::describe(&backup)
         )));
     }
 
-    Ok(Some(if additions(files, chosen, params)?.is_some() {
-        format!(
-            "the bucket of {name} gets {backup}, and keeps the objects that were written before the restored time"
-        )
-    } else {
-        format!("the {} of {name} returns to {backup}", K::FIELD)
-    }))
+    Ok(Some(describe_result(files, params, &backup, &sources)))
+}
+
+/// The backup that is written into the new copy, and what else the restore reads.
+fn plan<K: BucketBacked>(
+    cluster: &Cluster,
+    files: &Object<K>,
+    params: &RestoreApplication,
+) -> ApiResult<(FileBackup, Sources)> {
+    let (backup, purged_uid) = match final_backup(cluster, params)? {
+        Some(record) => (record.spec.backup, Some(record.spec.uid)),
+        None => (choose_backup(files, params)?.clone(), None),
+    };
+
+    let sources = Sources {
+        purged_uid,
+        additions: additions(files, &backup, params)?,
+    };
+    Ok((backup, sources))
+}
+
+/// Says which time the files return to, for the approver and for the operation's log.
+fn describe_result<K: BucketBacked>(
+    files: &Object<K>,
+    params: &RestoreApplication,
+    backup: &FileBackup,
+    sources: &Sources,
+) -> String {
+    let name = files.name();
+    let backup = task::describe(backup);
+
+    match (&sources.additions, params.time) {
+        (None, _) => format!("the {} of {name} returns to {backup}", K::FIELD),
+        (Some(_), None) => format!(
+            "the bucket of {name} keeps its current objects, and gets the missing objects from {backup}"
+        ),
+        (Some(_), Some(time)) => format!(
+            "the bucket of {name} returns to {backup}, and keeps the writes up to {time} that the bucket or its next backup still has (objects that were deleted in between return, and writes that were replaced or deleted before the next backup are lost)"
+        ),
+    }
+}
+
+/// When a backup began to read the files.
+fn read_at(backup: &FileBackup) -> Timestamp {
+    backup.read_at.unwrap_or(backup.time)
 }
 
 /// Whether `backup` has the files of the restored time itself. A backup of replaced files stands for the whole time in
@@ -131,7 +223,7 @@ fn additions<K: BucketBacked>(
         .status
         .backups
         .iter()
-        .filter(|later| later.time > until);
+        .filter(|later| read_at(later) > until);
     let is_restored_since = later.clone().any(|later| later.replaced_at.is_some());
 
     Ok(Some(Additions {
@@ -159,11 +251,16 @@ fn choose_backup<'a, K: BucketBacked>(
     }
 
     let time = params.time.unwrap_or(Timestamp::MAX);
-    let last = files
+    // A backup that was read after the restored time lacks the objects that were deleted meanwhile.
+    let mut earlier = files
         .status
         .backups
         .iter()
-        .rfind(|backup| backup.time <= time);
+        .filter(|backup| backup.time <= time);
+    let last = earlier
+        .clone()
+        .rfind(|backup| backup.time == time || read_at(backup) <= time)
+        .or_else(|| earlier.next_back());
 
     match last {
         None => Err(rejected(format!(
@@ -188,6 +285,10 @@ pub(crate) async fn run<K: BucketBacked>(
     step: VolumeStep,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
+    if step == VolumeStep::Restore {
+        final_backup(&ctx.cluster, params)?;
+    }
+
     let stored = ctx
         .cluster
         .resources
@@ -265,15 +366,16 @@ async fn fill<K: BucketBacked>(
     files: &Object<K>,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let backup = choose_backup(files, params)?;
-    let action = VolumeAction::Restore(backup.clone());
+    let (backup, sources) = plan(&ctx.cluster, files, params)?;
+    let result = describe_result(files, params, &backup, &sources);
+    let action = VolumeAction::Restore(backup);
     if let Outcome::Running = task::poll(
         &ctx.cluster,
         operation,
         files,
         &copy_uid::<K>(&operation.metadata.uid),
         action,
-        additions(files, backup, params)?,
+        sources,
     )
     .await?
     {
@@ -294,12 +396,7 @@ async fn fill<K: BucketBacked>(
         }
     }
 
-    let reason = format!(
-        "a copy of the {} has the files of {}",
-        K::FIELD,
-        task::describe(backup)
-    );
-    operation.status.log("restored", reason, ctx.cluster.now());
+    operation.status.log("restored", result, ctx.cluster.now());
     Ok(Progress::Done)
 }
 
@@ -377,7 +474,7 @@ pub(super) async fn archive<K: BucketBacked>(
         &files,
         &uid,
         VolumeAction::BackUp,
-        None,
+        Sources::default(),
     )
     .await?
     else {

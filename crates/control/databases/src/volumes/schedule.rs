@@ -10,6 +10,7 @@ use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::RestoreApplication;
@@ -88,7 +89,11 @@ impl<'a, K: BucketBacked> Survey<'a, K> {
         let mut overdue = Vec::new();
         let mut due = Vec::new();
         for files in cache.list::<K>() {
-            if files.status.phase != BucketPhase::Active || files.metadata.deleted_at.is_some() {
+            // A failing final backup raises the same alert.
+            let is_deleted = files.metadata.deleted_at.is_some();
+            if files.status.phase != BucketPhase::Active
+                || is_deleted && !awaits_final_backup(&files.metadata)
+            {
                 continue;
             }
 
@@ -103,7 +108,7 @@ impl<'a, K: BucketBacked> Survey<'a, K> {
                 f64::from(history.is_overdue(schedule, now)),
             ));
 
-            if can_start && history.is_due(schedule, now) && !is_busy(files) {
+            if can_start && !is_deleted && history.is_due(schedule, now) && !is_busy(files) {
                 due.push(files);
             }
         }

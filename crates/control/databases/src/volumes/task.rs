@@ -25,12 +25,20 @@ pub(super) enum Outcome {
     Done(Option<FileBackup>),
 }
 
+/// What a restore reads besides the resource's own backup.
+#[derive(Default)]
+pub(super) struct Sources {
+    /// The UID of the purged resource whose final backup is restored.
+    pub(super) purged_uid: Option<String>,
+    pub(super) additions: Option<Additions>,
+}
+
 /// The lock that keeps a backup from expiring what a restore reads.
 pub(super) fn lock(application: &AppId) -> Lock {
     Lock::exclusive("volume", application.as_str())
 }
 
-pub(super) fn is_bucket<K: BucketBacked>() -> bool {
+pub(crate) fn is_bucket<K: BucketBacked>() -> bool {
     K::KIND == BucketSpec::KIND
 }
 
@@ -54,7 +62,7 @@ pub(super) async fn poll<K: BucketBacked>(
     files: &Object<K>,
     bucket_uid: &str,
     action: VolumeAction,
-    additions: Option<Additions>,
+    sources: Sources,
 ) -> ApiResult<Outcome> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
     let part = format!("{step}-{bucket_uid}");
@@ -73,12 +81,14 @@ pub(super) async fn poll<K: BucketBacked>(
     };
 
     let work = Work::Volume(Box::new(VolumeTask {
-        volume_uid: files.metadata.uid.clone(),
+        volume_uid: sources
+            .purged_uid
+            .unwrap_or_else(|| files.metadata.uid.clone()),
         bucket_uid: bucket_uid.to_owned(),
         repository: repository(cluster)?,
         passwords: VersionedSecret::default(),
         action,
-        additions,
+        additions: sources.additions,
     }));
     match tasks::poll_part(cluster, operation, &part, step, &host, work).await? {
         TaskState::Succeeded(result) => serde_json::from_value(result)
@@ -103,7 +113,10 @@ pub(super) async fn poll<K: BucketBacked>(
 /// Describes a backup for an operation's log and for its approver.
 pub(super) fn describe(backup: &FileBackup) -> String {
     let FileBackup { id, time, .. } = backup;
-    format!("backup {id} of {time}")
+    match backup.read_at {
+        Some(read_at) => format!("backup {id} of {time} (with the objects of {read_at})"),
+        None => format!("backup {id} of {time}"),
+    }
 }
 
 /// Describes the backup of a volume or a bucket, for the summary of an operation.

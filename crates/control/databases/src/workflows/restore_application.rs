@@ -36,6 +36,7 @@ use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
+use dujiang_control_core::deletion::final_backups;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_database::kinds::derived_name;
@@ -101,7 +102,8 @@ impl RestoreStep {
     }
 }
 
-/// Whether the restore concerns only a volume or a bucket, because the application has no database.
+/// Whether the restore concerns only a volume or a bucket, because the application has no database or the request
+/// names a final backup.
 fn has_only_files(cluster: &Cluster, params: &RestoreApplication) -> bool {
     let cache = cluster.unguarded_snapshot();
     let has_unit = cache
@@ -109,7 +111,7 @@ fn has_only_files(cluster: &Cluster, params: &RestoreApplication) -> bool {
         .values()
         .any(|unit| unit.spec.application == params.application);
 
-    !has_unit && volume::replaces_files(&cache, params)
+    params.final_backup.is_some() || !has_unit && volume::replaces_files(&cache, params)
 }
 
 pub(super) struct RestoreApplicationWorkflow;
@@ -176,6 +178,12 @@ impl Workflow for RestoreApplicationWorkflow {
         params: &RestoreApplication,
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
+        if let Some(record) = volume::final_backup(&ctx.cluster, params)?
+            && !ctx.is_approval
+        {
+            final_backups::authorize(&ctx.cluster, caller, &record)?;
+        }
+
         let files = volume::summaries(&ctx.cluster, params)?;
         if has_only_files(&ctx.cluster, params) {
             return Ok(Admission::new(files.join("; ")).approval(APPROVAL_TTL));

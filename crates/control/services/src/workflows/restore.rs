@@ -4,14 +4,18 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
+use dujiang_api::Object;
 use dujiang_api::bucket::FileBackup;
+use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::member_set::DataScript;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::service::{RestoreService, Service};
 use dujiang_assignment::member_task::MemberAction;
+use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
+use dujiang_control_core::deletion::final_backups;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_workflow::{Progress, Step};
@@ -52,10 +56,22 @@ impl Workflow for RestoreWorkflow {
         vec![task::lock(&params.service)]
     }
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &RestoreService) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &RestoreService,
+    ) -> ApiResult<Admission> {
         let service =
             task::require_script(&ctx.cluster, &params.service, DataScript::Restore).await?;
-        let FileBackup { id, time, .. } = find_backup(&service, &params.backup)?;
+        let (FileBackup { time, .. }, record) =
+            find_backup(&ctx.cluster, &service, &params.backup)?;
+        if let Some(record) = record
+            && !ctx.is_approval
+        {
+            final_backups::authorize(&ctx.cluster, caller, &record)?;
+        }
+
+        let id = &params.backup;
         let name = service.name();
 
         Ok(Admission::new(if params.discard_current {
@@ -81,14 +97,15 @@ impl Workflow for RestoreWorkflow {
 
         let cluster = &ctx.cluster;
         let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-        let backup = find_backup(&service, &params.backup)?.clone();
+        let (backup, record) = find_backup(cluster, &service, &params.backup)?;
+        let source_uid = record.map(|record| record.spec.uid);
         let (action, event) = if step == RestoreStep::Verify {
             (MemberAction::Verify(backup), "verified")
         } else {
             (MemberAction::Restore(backup), "completed")
         };
 
-        match task::poll(cluster, operation, &params.service, action).await? {
+        match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
             Outcome::Running => return Ok(Progress::Waiting),
             Outcome::Succeeded(outcome) => {
                 operation.status.log(event, outcome.summary, cluster.now());
@@ -103,14 +120,31 @@ impl Workflow for RestoreWorkflow {
     }
 }
 
-fn find_backup<'a>(service: &'a Service, id: &str) -> ApiResult<&'a FileBackup> {
+/// The service's own backup with this ID, or else the final backup with this name, together with its record.
+fn find_backup(
+    cluster: &Cluster,
+    service: &Service,
+    id: &str,
+) -> ApiResult<(FileBackup, Option<Object<FinalBackupSpec>>)> {
     let mut backups = service.status.backups.iter();
-    backups.find(|backup| backup.id == id).ok_or_else(|| {
-        rejected(format!(
+    if let Some(backup) = backups.find(|backup| backup.id == id) {
+        return Ok((backup.clone(), None));
+    }
+
+    let cache = cluster.unguarded_snapshot();
+    let class = &service.spec.class;
+    match final_backups::find(&cache, service.id(), id) {
+        Some(record) if record.spec.class.as_ref() == Some(class) => {
+            Ok((record.spec.backup.clone(), Some(record.clone())))
+        }
+        Some(_) => Err(rejected(format!(
+            "{id} is not the backup of a service of the class {class}"
+        ))),
+        None => Err(rejected(format!(
             "{} has no backup {id}; `dujiang service backups` lists its backups",
             service.name()
-        ))
-    })
+        ))),
+    }
 }
 
 /// Backs up the data that the restore will replace, so that another restore can undo this one.

@@ -7,7 +7,7 @@ use dujiang_api::service::{Service, ServiceSpec};
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::deletion::{awaits_final_backup, require_live};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Lock, wait};
 use dujiang_databases::file_backups;
@@ -28,14 +28,16 @@ pub(super) fn lock(service: &AppId) -> Lock {
     Lock::exclusive("service-data", service.as_str())
 }
 
-/// Reads a service. Fails if the service is deleted, or if its class has no such script.
+/// Reads a service. Fails if its class has no such script, or if the service is deleted and needs no final backup.
 pub(super) async fn require_script(
     cluster: &Cluster,
     id: &AppId,
     script: DataScript,
 ) -> ApiResult<Service> {
     let service = cluster.require::<ServiceSpec>(id.as_str()).await?;
-    require_live(&service.metadata)?;
+    if script != DataScript::Backup || !awaits_final_backup(&service.metadata) {
+        require_live(&service.metadata)?;
+    }
 
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     let members = application.spec.members.unwrap_or_default();
@@ -62,6 +64,17 @@ pub(super) async fn poll(
     operation: &mut Operation,
     id: &AppId,
     action: MemberAction,
+) -> ApiResult<Outcome> {
+    poll_from(cluster, operation, id, action, None).await
+}
+
+/// Like [`poll`]. With `source_uid`, the action reads the final backup of the purged service with that UID.
+pub(super) async fn poll_from(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    id: &AppId,
+    action: MemberAction,
+    source_uid: Option<String>,
 ) -> ApiResult<Outcome> {
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     let step = operation
@@ -104,6 +117,7 @@ pub(super) async fn poll(
     let work = Work::Member(Box::new(MemberTask {
         application: id.clone(),
         uid: application.metadata.uid.clone(),
+        source_uid,
         address,
         volume,
         repository,

@@ -39,6 +39,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::cache::DurableCacheSpec>();
     registry.register::<crate::rollout::RolloutSpec>();
     registry.register::<crate::deletion::TombstoneSpec>();
+    registry.register::<crate::deletion::FinalBackupSpec>();
     registry.register::<crate::operation::OperationSpec>();
 
     registry

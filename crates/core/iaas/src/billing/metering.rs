@@ -172,7 +172,11 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     }
 
     for (name, application) in &inventory.applications {
-        if application.metadata.deleted_at.is_some() {
+        // The members of a deleted service keep running until their final backup, but are not billed.
+        let service = inventory.services.get(application.id());
+        if application.metadata.deleted_at.is_some()
+            || service.is_some_and(|service| service.metadata.deleted_at.is_some())
+        {
             continue;
         }
 
@@ -190,12 +194,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         } else {
             spec.total_instance_count(inventory.host_count(application))
         };
-        // A service's application is suspended only while the service is deleted.
-        let storage_gib = if spec.suspended && spec.service_generation.is_some() {
-            0
-        } else {
-            spec.member_storage_mib().div_ceil(1_024)
-        };
+        let storage_gib = spec.member_storage_mib().div_ceil(1_024);
 
         for (payer, percent) in shares(inventory, &application.path(), owner) {
             let scope = if payer == owner && owner != UNALLOCATED {

@@ -69,7 +69,8 @@ async fn execute(
         VolumeAction::Restore(backup) => restore(&open_volume()?, task, backup).await?,
         VolumeAction::Forget(backups) => {
             for backup in backups {
-                Restic::new(task, backup.key_version)?
+                Restic::new(task, backup.key_version)
+                    .await?
                     .forget(&backup.id)
                     .await?;
             }
@@ -88,7 +89,7 @@ fn batches(size_bytes: u64) -> impl Iterator<Item = std::ops::Range<u64>> {
 
 async fn back_up(bucket: &VolumeBucket, task: &VolumeTask) -> io::Result<FileBackup> {
     let key_version = task.passwords.active().number;
-    let restic = Restic::new(task, key_version)?;
+    let restic = Restic::new(task, key_version).await?;
     restic.prepare().await?;
 
     let snapshot_id = uuid::Uuid::new_v4().to_string();
@@ -111,12 +112,13 @@ async fn back_up(bucket: &VolumeBucket, task: &VolumeTask) -> io::Result<FileBac
         time,
         bytes,
         replaced_at: None,
+        read_at: None,
         key_version,
     })
 }
 
 async fn restore(bucket: &VolumeBucket, task: &VolumeTask, backup: &FileBackup) -> io::Result<()> {
-    let restic = Restic::new(task, backup.key_version)?;
+    let restic = Restic::new(task, backup.key_version).await?;
     restic
         .dump(&backup.id, |mut output| async move {
             let zeros = vec![0; BLOCK_BYTES];

@@ -19,7 +19,7 @@ const ARCHIVE_FILE: &str = "bucket.archive";
 
 pub(super) async fn back_up(options: &Options, task: &VolumeTask) -> io::Result<FileBackup> {
     let key_version = task.passwords.active().number;
-    let restic = repository(task, key_version)?;
+    let restic = repository(task, key_version).await?;
     restic.prepare().await?;
 
     let time = Timestamp::now();
@@ -39,6 +39,7 @@ pub(super) async fn back_up(options: &Options, task: &VolumeTask) -> io::Result<
         time,
         bytes,
         replaced_at: None,
+        read_at: None,
         key_version,
     })
 }
@@ -93,7 +94,8 @@ async fn import_backup(
     backup: &FileBackup,
     until: Option<Timestamp>,
 ) -> io::Result<()> {
-    repository(task, backup.key_version)?
+    repository(task, backup.key_version)
+        .await?
         .dump(&backup.id, |mut archive| async move {
             let mut import = start_import(options, task, until)?;
             let mut input = import.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -109,8 +111,8 @@ async fn import_backup(
         .await
 }
 
-fn repository(task: &VolumeTask, key_version: u32) -> io::Result<Restic> {
-    let mut restic = Restic::new(task, key_version)?;
+async fn repository(task: &VolumeTask, key_version: u32) -> io::Result<Restic> {
+    let mut restic = Restic::new(task, key_version).await?;
     restic.file = ARCHIVE_FILE;
     Ok(restic)
 }

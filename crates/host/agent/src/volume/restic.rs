@@ -8,9 +8,11 @@ use std::process::Stdio;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::s3_addressing::S3Addressing;
 use dujiang_assignment::volume_task::VolumeTask;
+use dujiang_backup::Repository;
 use dujiang_service::files;
 use dujiang_service::s3::signature::Credentials;
 use dujiang_service::watchdog;
+use dujiang_types::error::chain;
 use dujiang_types::versioned_secret::VersionedSecret;
 use serde::Deserialize;
 use tokio::process::{Child, ChildStdin, ChildStdout};
@@ -39,17 +41,19 @@ pub(crate) struct Restic {
 }
 
 impl Restic {
-    pub(crate) fn new(task: &VolumeTask, key_version: u32) -> io::Result<Self> {
+    pub(crate) async fn new(task: &VolumeTask, key_version: u32) -> io::Result<Self> {
         Self::open(
             &task.repository,
             &task.volume_uid,
             &task.passwords,
             key_version,
         )
+        .await
     }
 
     /// Describes the restic repository of the volume, bucket or service with this UID. Does not create the repository.
-    pub(crate) fn open(
+    /// Fails if the backup repository lacks its identity.
+    pub(crate) async fn open(
         repository: &BackupRepositorySpec,
         uid: &str,
         passwords: &VersionedSecret,
@@ -87,10 +91,11 @@ impl Restic {
             return Err(io::Error::other(
                 "the backup repository's directory does not exist on this host",
             ));
-        } else {
-            dujiang_backup::identity::check(&repository.path, repository.known_identity())
-                .map_err(io::Error::other)?;
         }
+
+        let refused = |error: dujiang_backup::Error| io::Error::other(chain(&error));
+        let opened = Repository::open(repository).map_err(refused)?;
+        opened.check_identity().await.map_err(refused)?;
 
         Ok(Self {
             damaged_location: env["RESTIC_REPOSITORY"].replace(uid, &format!("{uid}.damaged")),

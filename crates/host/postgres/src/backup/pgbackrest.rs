@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
 use dujiang_api::s3_addressing::S3Addressing;
-use dujiang_backup::identity;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::series::Series;
 use dujiang_service::process::Priority;
@@ -19,8 +18,8 @@ use dujiang_types::versioned_secret::VersionedSecret;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::timeout as timeout_after;
 
 use super::info::Stanza;
 use super::stanzas::{SeriesPart, SeriesParts, parse_stanza_name, stanza_name};
@@ -34,7 +33,7 @@ use crate::wal::History;
 /// Debian 12 provides.
 pub(super) const ENV_PROGRAM: &str = "DUJIANG_PGBACKREST";
 const PROGRAM: &str = "/usr/bin/pgbackrest";
-const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of pgBackRest commands that transfer at most one WAL segment.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time limit of a backup or a restore, which ends a stalled run without interrupting a large database's run.
@@ -368,9 +367,9 @@ impl Repository {
             )));
         }
 
-        if self.spec.s3.is_none() {
-            self.ensure_directory().await?;
-        }
+        timeout_after(OPEN_TIMEOUT, self.open())
+            .await
+            .map_err(|_| PostgresError::Timeout("open the repository"))??;
 
         let args = ["--no-config"]
             .iter()
@@ -455,42 +454,47 @@ impl Repository {
         Ok(env)
     }
 
-    /// Checks the identity of a file system repository, and creates the unit's directory there. A network file system
-    /// can block a thread indefinitely, so at most four threads do this at a time.
-    async fn ensure_directory(&self) -> Result<(), PostgresError> {
+    /// Checks the repository's identity. In a file system, also creates the unit's directory. A network file system can
+    /// block a thread indefinitely, so at most four threads do this at a time.
+    async fn open(&self) -> Result<(), PostgresError> {
         static THREADS: Semaphore = Semaphore::const_new(4);
-        let root = self.spec.path.clone();
-        let known = self.spec.known_identity().map(str::to_owned);
-        let settings = &self.replica.settings;
-        let path = self.dir.clone();
-        let installation = settings.installation.clone();
-        let ensure = async {
-            let permit = THREADS.acquire().await;
-            let work = move || {
-                let _permit = permit;
+        if self.spec.s3.is_some() {
+            return check_identity(&self.spec).await;
+        }
 
-                // Creating the root, or using another directory, would hide a file system that is not mounted.
-                root.read_dir()
-                    .map_err(file_error("open the repository", &root))?;
-                identity::check(&root, known.as_deref())
-                    .map_err(|error| PostgresError::Missing(chain(&error)))?;
+        let spec = self.spec.clone();
+        let path = self.dir.clone();
+        let installation = self.replica.settings.installation.clone();
+        let aborted = |error: JoinError| PostgresError::State(error.to_string());
+        let permit = THREADS.acquire().await;
+
+        // The task keeps the permit until its thread returns, even after a timeout.
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+
+            // Creating the root would hide a file system that is not mounted.
+            let root = tokio::fs::read_dir(&spec.path).await;
+            root.map(drop)
+                .map_err(file_error("open the repository", &spec.path))?;
+            check_identity(&spec).await?;
+
+            let create = move || {
                 if path.is_dir() {
                     return Ok(());
                 }
-
                 installation.check_reachable(&path)?;
                 installation.create_dir(&path)
             };
-
-            spawn_blocking(work)
-                .await
-                .map_err(|error| PostgresError::State(error.to_string()))?
-        };
-
-        timeout(DIRECTORY_TIMEOUT, ensure)
-            .await
-            .map_err(|_| PostgresError::Timeout("open the repository"))?
+            spawn_blocking(create).await.map_err(aborted)?
+        });
+        task.await.map_err(aborted)?
     }
+}
+
+async fn check_identity(spec: &BackupRepositorySpec) -> Result<(), PostgresError> {
+    let refused = |error: dujiang_backup::Error| PostgresError::Missing(chain(&error));
+    let repository = dujiang_backup::Repository::open(spec).map_err(refused)?;
+    repository.check_identity().await.map_err(refused)
 }
 
 fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {

@@ -205,7 +205,7 @@ async fn unmounted_repository_is_refused_and_missing_history_is_archived_again()
     let mut unit = Box::pin(Unit::start()).await;
     let root = unit.spec.path.clone();
     unit.spec.identity = Some("ours".to_owned());
-    dujiang_backup::identity::write(&root, "ours").unwrap();
+    fs::write(root.join("_identity"), "ours").unwrap();
     unit.node.replica.stop_gracefully(TIMEOUT).await.unwrap();
     Box::pin(unit.restart(2)).await;
     unit.back_up(BackupType::Full).await;

@@ -6,7 +6,7 @@ use dujiang_client::Client;
 use dujiang_types::Failure;
 
 use crate::context::Context;
-use crate::deletion::{DeleteOptions, delete};
+use crate::deletion::{DeleteOptions, delete, skip_final_backup};
 use crate::progress::confirm;
 use crate::resources::{ResourceFormat, Selection, path, reference};
 use crate::{format, output};
@@ -33,6 +33,9 @@ pub struct Args {
     /// Skip the confirmation of a deletion by selector, or of a resource that holds data
     #[arg(long)]
     yes: bool,
+    /// Give up the final backup of a resource that is already deleted, so that it can be purged without that backup
+    #[arg(long, conflicts_with_all = ["selector", "revision", "dry_run"])]
+    skip_final_backup: bool,
     #[command(flatten)]
     options: DeleteOptions,
 }
@@ -44,6 +47,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if let Some(name) = &args.selection.name {
+            if args.skip_final_backup {
+                if !args.yes {
+                    confirm(&format!(
+                        "Give up the final backup of {}/{name}?",
+                        kind.plural
+                    ))?;
+                }
+                return skip_final_backup(&args.options, &client, &kind.plural, name).await;
+            }
+
             let cascade = preview(&client, &kind, name).await?;
             if kind.holds_data && !args.yes && !args.options.dry_run {
                 confirm(&format!("Delete {}/{name} with its data?", kind.plural))?;

@@ -15,13 +15,15 @@ use crate::scopes;
 /// passed its check, and is cloned by a standby. A failure before that check changes nothing. Each replaced database is
 /// kept as the copy `replaced-EPOCH`.
 ///
-/// A bucket keeps the objects that were written before the given time. A volume can return only to the time of a backup,
-/// so any other time needs --restore-volume or --keep-volume. Replaced files are kept as a new backup.
+/// A bucket returns to its last backup before the given time, and keeps the later objects that were written before that
+/// time. A volume can return only to the time of a backup, so any other time needs --restore-volume or --keep-volume.
+/// Replaced files are kept as a new backup.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00 --unit unit-2
-  dujiang app restore shop --into emeishan/web/staging")]
+  dujiang app restore shop --into emeishan/web/staging
+  dujiang app restore shop --backup shop-4f3c2a1b")]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "independent command-line flags"
@@ -55,6 +57,9 @@ pub(super) struct RestoreArgs {
     /// Leave the bucket as it is
     #[arg(long)]
     keep_bucket: bool,
+    /// Restore only the final backup of a purged bucket or volume, as `dujiang get finalbackups` lists it
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["to", "unit", "into", "keep_volume", "keep_bucket"])]
+    backup: Option<String>,
     /// Confirm that a host is powered off, and cannot deliver a discarded message; `former-hosts` stands for all
     /// removed hosts, and for all hosts from before a restore of the platform
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
@@ -82,6 +87,7 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         keep_volume: args.keep_volume,
         restore_volume: args.restore_volume,
         keep_bucket: args.keep_bucket,
+        final_backup: args.backup.clone(),
         fenced: args.fenced.clone(),
     };
     operations::start_with(

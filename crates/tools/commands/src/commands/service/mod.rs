@@ -89,7 +89,7 @@ enum Command {
     Restore {
         #[command(flatten)]
         target: Target,
-        /// The backup, as `dujiang service backups` lists it
+        /// The backup, as `dujiang service backups` lists it, or as `dujiang get finalbackups` does for a purged service
         #[arg(long, value_name = "ID")]
         backup: String,
         /// Do not back up the current data first, because that data is damaged
