@@ -65,7 +65,7 @@ pub use join_token::JoinToken;
 pub use key_store::{KeyStore, recovery_key_file};
 pub use keyring::{Keyring, credential_name};
 pub use listener::TlsListener;
-pub use public::{PublicAcceptor, ServerCertificate, covers_hostname};
+pub use public::{PublicAcceptor, ServerCertificate, covers_hostname, earliest_validity};
 pub use release_key::ReleaseKey;
 pub use reload::CertificateReloader;
 pub use revocation::{revoked_serial_numbers, serial_number_of};

@@ -22,6 +22,25 @@ use crate::acceptor::HANDSHAKE_TIMEOUT;
 use crate::error::Error;
 use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 
+/// The validity of the server certificate in the PEM `text` that expires first. CA certificates count only if the text has no
+/// others. No signature is checked, so the certificates may use SM2.
+pub fn earliest_validity(text: &str) -> Option<Range<SystemTime>> {
+    let read = |block: String| {
+        let der = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
+        let validity = parsed.validity();
+        let [start, end] = [validity.not_before, validity.not_after]
+            .map(|time| SystemTime::from(time.to_datetime()));
+        Some((parsed.is_ca(), end, start))
+    };
+
+    let (_, end, start) = pem::blocks(text, CERTIFICATE)
+        .into_iter()
+        .filter_map(read)
+        .min()?;
+    Some(start..end)
+}
+
 /// An externally issued server certificate with its chain and key.
 #[derive(Debug, Clone)]
 pub struct ServerCertificate {

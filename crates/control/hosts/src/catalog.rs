@@ -106,7 +106,13 @@ impl Catalog {
             cache.settings().production
         };
 
+        let console = cache.settings().console.clone();
         self.platform = Arc::new(PlatformSummary {
+            console_certificates: console
+                .tls
+                .into_iter()
+                .chain(console.sm_certificate)
+                .collect(),
             is_incomplete: cache.is_incomplete(),
             is_version_final: !cache.is_platform_upgrading(),
             dns_names: cache.dns_names(false),

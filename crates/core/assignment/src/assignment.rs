@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dujiang_api::Object;
@@ -42,6 +43,8 @@ pub struct PlatformSummary {
     pub dns_names: BTreeSet<String>,
     /// The hostnames under which clients reach any DMZ gateway.
     pub dmz_dns_names: BTreeSet<String>,
+    /// The files with the console's certificates, whose expiry the agents report.
+    pub console_certificates: Vec<PathBuf>,
     /// The number of removed hosts. When this number changes, databases need a new certificate revocation list.
     pub revoked_hosts: usize,
     /// A checksum of the users' revoked database certificates. When it changes, databases also need a new revocation list.

@@ -1,14 +1,15 @@
 //! Obtains and renews the certificates of the host's processes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
 use dujiang_client::{Client, Method};
-use dujiang_pki::{Bundle, EtcdFiles, KeyName, Role, SigningRequest, SpiffeId};
-use dujiang_service::lock;
+use dujiang_pki::{Bundle, EtcdFiles, KeyName, Role, SigningRequest, SpiffeId, earliest_validity};
 use dujiang_service::metrics::MetricFamily;
+use dujiang_service::{lock, text_file};
 use dujiang_types::error::chain;
 use dujiang_types::keys::RevokedHolders;
 use dujiang_types::{DcId, HostId, PlatformId};
@@ -27,6 +28,8 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the agent waits for one control server to sign certificates before it tries the next server. Signing takes
 /// only milliseconds.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long before its expiry a certificate that an operator provides is due for renewal. The alert fires after half that time.
+const PROVIDED_RENEWAL_TIME: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 /// The reason why certificates that are due for renewal could not be replaced.
 #[derive(Debug, thiserror::Error)]
@@ -211,7 +214,37 @@ impl CertificateManager {
             due.add(vec![("identity", identity)], seconds(renewal));
         }
 
+        for file in self.provided_files(resources) {
+            // A file that this host does not use need not exist.
+            let text = text_file::read(&file).unwrap_or_default();
+            if let Some(validity) = earliest_validity(&text) {
+                let lifetime = validity
+                    .end
+                    .duration_since(validity.start)
+                    .unwrap_or_default();
+                let renewal = validity.end - PROVIDED_RENEWAL_TIME.min(lifetime / 2);
+                let labels = vec![("identity", file.display().to_string())];
+                expiry.add(labels.clone(), seconds(validity.end));
+                due.add(labels, seconds(renewal));
+            }
+        }
+
         [expiry, due]
+    }
+
+    /// The files with the certificates that operators provide for the gateways and the console, and must replace in time.
+    fn provided_files(&self, resources: &ResourceCache) -> BTreeSet<PathBuf> {
+        let mut files = BTreeSet::from_iter(resources.platform.console_certificates.clone());
+        if let Some(dc) = resources.data_centers.get(&self.dc) {
+            let gateway = &dc.spec.gateway;
+            let own = gateway.certificates.iter().chain(&gateway.sm_certificate);
+            let of_dmz = gateway
+                .dmz
+                .iter()
+                .flat_map(|dmz| dmz.certificates.iter().chain(&dmz.sm_certificate));
+            files.extend(own.chain(of_dmz).map(PathBuf::from));
+        }
+        files
     }
 
     pub(crate) fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
@@ -400,6 +433,34 @@ mod tests {
         certificates.spread_revocations(&required, &ResourceCache::default());
         paths.into_iter().for_each(install);
         assert_eq!(paths.map(listed), [(1, 1), (1, 0)]);
+    }
+
+    #[tokio::test]
+    async fn metrics_cover_the_certificates_that_operators_provide() {
+        const DAY_S: u64 = 24 * 60 * 60;
+        let dir = tempfile::tempdir().unwrap();
+        let ca = TestCa::with_lifetime(90 * DAY_S);
+        let bundle = ca.bundle("control");
+        let file = dir.path().join("site.pem");
+        bundle.write(&file).unwrap();
+
+        let mut dc = data_center("a");
+        dc.spec.gateway.certificates = vec![file.display().to_string(), "/missing.pem".to_owned()];
+        let resources = ResourceCache::from_resources(vec![dc], vec![], vec![], vec![]);
+        let families = shared(&ca, "a", dir.path(), vec![])
+            .certificates
+            .metrics(&resources);
+
+        let end = bundle
+            .not_after()
+            .unwrap()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap();
+        let times = [end, end - Duration::from_secs(14 * DAY_S)];
+        for (family, time) in families.iter().zip(times) {
+            let labels = vec![("identity", file.display().to_string())];
+            assert_eq!(family.series(), [(labels, time.as_secs_f64())]);
+        }
     }
 
     #[tokio::test]
