@@ -53,6 +53,8 @@ pub enum Form {
 pub struct Writer<W: Write> {
     csv: csv::Writer<W>,
     form: Form,
+    /// The last cell that got a tab. Its buffer serves the next such cell.
+    protected: Vec<u8>,
 }
 
 impl<W: Write> Writer<W> {
@@ -68,13 +70,16 @@ impl<W: Write> Writer<W> {
         Ok(Self {
             csv: builder.from_writer(output),
             form,
+            protected: vec![TAB],
         })
     }
 
     /// Appends a cell to the current row.
     pub fn cell(&mut self, text: &str) -> io::Result<()> {
         let written = if self.form == Form::Spreadsheet && needs_tab(text) {
-            self.csv.write_field([&[TAB], text.as_bytes()].concat())
+            self.protected.truncate(1);
+            self.protected.extend_from_slice(text.as_bytes());
+            self.csv.write_field(&self.protected)
         } else {
             self.csv.write_field(text)
         };
@@ -124,6 +129,12 @@ fn needs_tab(text: &str) -> bool {
         return true;
     }
 
+    // Names and other words without a digit are the next most common cells.
+    let is_word = |byte: u8| byte.is_ascii_alphabetic() || byte == b' ';
+    if text.bytes().all(is_word) {
+        return false;
+    }
+
     let visible =
         text.trim_start_matches(|first: char| first.is_whitespace() || first.is_control());
 
@@ -137,15 +148,16 @@ fn is_digits(text: &str) -> bool {
 
 /// Whether `text` is a plain decimal number that a spreadsheet keeps, such as `-120.50` but not `0002`.
 fn is_safe_number(text: &str) -> bool {
-    let is_whole = |part: &str| is_digits(part) && (part == "0" || !part.starts_with('0'));
-
     let unsigned = text.strip_prefix('-').unwrap_or(text);
-    match unsigned.split_once('.') {
-        None => is_whole(unsigned) && unsigned.len() <= INTEGER_DIGITS_MAX,
-        Some((whole, fraction)) => {
-            is_whole(whole)
-                && is_digits(fraction)
-                && whole.len() + fraction.len().min(DECIMALS_KEPT) <= PRECISION
+    let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
+    if digits == 0 || (digits > 1 && unsigned.starts_with('0')) {
+        return false;
+    }
+
+    match unsigned[digits..].strip_prefix('.') {
+        None => digits == unsigned.len() && digits <= INTEGER_DIGITS_MAX,
+        Some(fraction) => {
+            is_digits(fraction) && digits + fraction.len().min(DECIMALS_KEPT) <= PRECISION
         }
     }
 }

@@ -80,11 +80,16 @@ impl Columns {
 
     /// The column of an elementary item in the given elements of its tables, outermost first.
     pub(crate) fn of(&self, item: &Item, occurrences: &[Occurrence]) -> usize {
+        let first = self.spans[item.id].first;
+        if occurrences.is_empty() {
+            return first;
+        }
+
         let tables = item.tables.iter().zip(occurrences);
         let skipped: usize = tables
             .map(|(table, occurrence)| self.spans[*table].width * occurrence.index)
             .sum();
-        self.spans[item.id].first + skipped
+        first + skipped
     }
 
     /// Writes a record as a row. `cells` has the column of each value, in ascending order, and the value's place in
@@ -96,16 +101,26 @@ impl Columns {
         csv: &mut Writer<impl Write>,
     ) -> io::Result<()> {
         let json = str::from_utf8(json).map_err(io::Error::other)?;
-        let mut cells = cells.iter().peekable();
-        for column in 0..self.count {
-            let cell = cells.next_if(|(next, _)| *next == column);
-            match cell.map(|(_, place)| &json[place.clone()]) {
-                None | Some("null") => csv.cell("")?,
-                Some(value) if value.contains('\\') => {
-                    csv.cell(&serde_json::from_str::<String>(value)?)?;
-                }
-                Some(value) => csv.cell(value.trim_matches('"'))?,
+        let has_escapes = json.contains('\\');
+        let mut written = 0;
+        for (column, place) in cells {
+            for _ in written..*column {
+                csv.cell("")?;
             }
+            written = column + 1;
+
+            let Range { start, end } = *place;
+            match json.as_bytes()[start] {
+                b'"' if has_escapes => {
+                    csv.cell(&serde_json::from_str::<String>(&json[start..end])?)?;
+                }
+                b'"' => csv.cell(&json[start + 1..end - 1])?,
+                b'n' => csv.cell("")?,
+                _ => csv.cell(&json[start..end])?,
+            }
+        }
+        for _ in written..self.count {
+            csv.cell("")?;
         }
 
         csv.end_row()

@@ -24,7 +24,7 @@ pub(crate) struct Decoder<'a> {
     position: usize,
     /// The byte ranges of the record that encoding the decoded values would not reproduce.
     pub(crate) irregular: Vec<Range<usize>>,
-    /// For CSV, the columns to which the values belong.
+    /// For CSV, the columns to which the values belong. The output then lacks the names.
     pub(crate) columns: Option<&'a Columns>,
     /// With `columns`: for each value of the last record, its column and the place of its JSON in the output.
     pub(crate) cells: Vec<(usize, Range<usize>)>,
@@ -215,9 +215,11 @@ impl<'a> Decoder<'a> {
                 .table_length(item, item.size * count.unwrap_or(1)));
         }
 
-        out.push(b'"');
-        out.extend_from_slice(item.name().as_bytes());
-        out.extend_from_slice(b"\":");
+        if self.columns.is_none() {
+            out.push(b'"');
+            out.extend_from_slice(item.name().as_bytes());
+            out.extend_from_slice(b"\":");
+        }
 
         let mut used = 0;
         if let Some(count) = count {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_mainframe::NumberFormat;
 use dujiang_types::import::{Fields, RecordType};
 
+use crate::breaks::Break;
 use crate::decimal::Decimal;
 use crate::error::{Error, MappingError};
 use crate::items::without_subscripts;
@@ -34,6 +35,9 @@ pub(crate) struct ItemSums(BTreeMap<String, ItemSum>);
 #[derive(Debug, Default)]
 pub(crate) struct FieldSums(BTreeMap<String, Decimal>);
 
+/// The type of the totals and breaks of control totals.
+pub(crate) const CONTROL_TOTAL: &str = "control-total";
+
 /// The outcome of one control total: the sum in the legacy datasets and the sum in the application, which must be
 /// equal. Also reports an amount that no control total covers.
 #[derive(Debug)]
@@ -49,6 +53,21 @@ pub(crate) struct Check {
     /// Whether the check fails even if both sums are equal, because values were unreadable or no control total covers
     /// the amount.
     pub(crate) is_defective: bool,
+}
+
+impl Check {
+    /// The break that this check has found, if any, without an explanation.
+    pub(crate) fn into_break(self) -> Option<Break> {
+        (self.is_defective || self.source != self.target).then(|| Break {
+            kind: CONTROL_TOTAL.to_owned(),
+            key: self.detail,
+            field: self.name,
+            source: self.source.to_string(),
+            target: self.target.to_string(),
+            difference: Some((self.target - self.source).to_string()),
+            explanation: None,
+        })
+    }
 }
 
 impl ItemSums {
@@ -142,9 +161,13 @@ impl FieldSums {
     pub(crate) fn add(&mut self, kind: &RecordType, stored: &Fields) {
         for field in &kind.amounts {
             if let Some(amount) = stored.get(field).and_then(|text| Decimal::parse(text)) {
-                *self.0.entry(format!("{}.{field}", kind.name)).or_default() += amount.abs();
+                self.add_amount(&kind.name, field, amount);
             }
         }
+    }
+
+    pub(crate) fn add_amount(&mut self, kind: &str, field: &str, amount: Decimal) {
+        *self.0.entry(format!("{kind}.{field}")).or_default() += amount.abs();
     }
 
     fn get(&self, field: &str) -> Decimal {

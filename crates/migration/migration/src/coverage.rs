@@ -10,10 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use dujiang_types::import::Fields;
+use dujiang_types::validation::suggestion;
 use serde::Serialize;
 
 use crate::breaks::{Break, NO_EFFECT};
 use crate::conditions::Conditions;
+use crate::control_totals::{self, Check, FieldSums, ItemSums};
+use crate::decimal::Decimal;
 use crate::error::{Error, RecordError};
 use crate::items::{Items, Values, without_subscripts};
 use crate::mapping::{Mapping, RecordRule, ReplayRule, parse_fields};
@@ -37,6 +40,9 @@ pub struct Coverage {
     /// The parts of the mapping that have no effect. A delta rightly lacks most values, so it has only the breaks that
     /// do not depend on its records.
     pub breaks: Vec<Break>,
+    /// The sums of the mapped amounts that the control totals name.
+    #[serde(skip)]
+    amounts: FieldSums,
 }
 
 /// The number of records that one rule of a mapping matches.
@@ -64,6 +70,37 @@ impl Extract {
     pub async fn coverage(&self) -> Result<Coverage, Error> {
         self.read_with(measure).await
     }
+
+    /// Does what [`Self::coverage`] does for a full extract, and also compares the control totals with the mapped
+    /// amounts, as a reconciliation does with the loaded amounts.
+    pub async fn check(&self) -> Result<Coverage, Error> {
+        self.read_with(measure_with_totals).await
+    }
+}
+
+fn measure_with_totals(extract: &Extract) -> Result<Coverage, Error> {
+    let mapping = &extract.mapping;
+    let mut coverage = measure(extract)?;
+    let checks = control_totals::check(mapping, &[], &ItemSums::read(extract)?, &coverage.amounts)?;
+
+    let fields = mapping.records.iter().flat_map(|rule| {
+        let names = rule.fields.keys();
+        names.map(|field| format!("{}.{field}", rule.kind))
+    });
+    let filled: BTreeSet<String> = fields.collect();
+
+    for mut found in checks.into_iter().filter_map(Check::into_break) {
+        found.explanation = found.explanation_in(mapping);
+        // A misspelled name, in the rule or in the total, is the likeliest cause.
+        let total = mapping.control_totals.get(&found.field);
+        let mut named = total.into_iter().flat_map(|total| &total.fields);
+        if let Some(field) = named.find(|field| !filled.contains(*field)) {
+            let hint = suggestion(field, filled.iter().map(String::as_str));
+            found.target = format!("{}, and no rule fills {field}{hint}", found.target);
+        }
+        coverage.breaks.push(found);
+    }
+    Ok(coverage)
 }
 
 fn measure(extract: &Extract) -> Result<Coverage, Error> {
@@ -109,6 +146,8 @@ struct Rule<'a> {
     kind: &'a str,
     conditions: Conditions,
     fields: Vec<(String, Template)>,
+    /// For each field that a control total names, the sum of its absolute values.
+    sums: Vec<Option<Decimal>>,
     matched: u64,
     /// For each condition, whether it was false for a record.
     has_excluded: Vec<bool>,
@@ -120,6 +159,7 @@ impl<'a> Rule<'a> {
             kind,
             conditions: Conditions::parse(when, &|item| items.number_format(item))?,
             fields: parse_fields(fields)?,
+            sums: Vec::new(),
             matched: 0,
             has_excluded: vec![false; when.len()],
         })
@@ -209,6 +249,17 @@ impl Survey<'_> {
             return Ok(());
         }
 
+        let totals = mapping.control_totals.values();
+        let totaled: HashSet<&String> = totals.flat_map(|total| &total.fields).collect();
+        for rule in &mut rules {
+            let names = rule
+                .fields
+                .iter()
+                .map(|(field, _)| format!("{}.{field}", rule.kind));
+            let sums = names.map(|name| totaled.contains(&name).then(Decimal::default));
+            rule.sums = sums.collect();
+        }
+
         let mut records = 0;
         extract.read(dataset, |number, values| {
             records = number;
@@ -241,6 +292,10 @@ impl Survey<'_> {
         for rule in &rules {
             self.check_rule(rule, dataset, records);
             self.check_placeholders(rule, &items);
+            for ((field, _), sum) in rule.fields.iter().zip(&rule.sums) {
+                let amounts = &mut self.coverage.amounts;
+                amounts.add_amount(rule.kind, field, sum.unwrap_or_default());
+            }
         }
         for filter in &filters {
             self.check_negations(filter, dataset, records);
@@ -289,8 +344,11 @@ impl Survey<'_> {
         for (_, template) in &rule.fields {
             self.note_lookups(template, values);
         }
-        for (_, template) in &rule.fields {
-            template.render(values, self.tables)?;
+        for ((_, template), sum) in rule.fields.iter().zip(&mut rule.sums) {
+            let text = template.render(values, self.tables)?;
+            if let Some(sum) = sum {
+                *sum += Decimal::parse(&text).unwrap_or_default().abs();
+            }
         }
         Ok(true)
     }
@@ -457,7 +515,30 @@ records:
             position: 0,
             is_delta,
         };
-        measure(&extract).unwrap()
+        measure_with_totals(&extract).unwrap()
+    }
+
+    #[test]
+    fn compares_the_control_totals_with_the_mapped_amounts() {
+        let breaks = |rule: &str| {
+            let total = "control_totals: { size: { items: [DATA.SIZE-1], fields: [part.size] } }";
+            let added = format!("{total}\nrecords:\n  - {{ type: part, dataset: DATA, {rule} }}");
+            let found = coverage(("records:", &added), false).breaks.into_iter();
+            let shown = found.map(|found| format!("{}: {}", found.source, found.target));
+            shown.collect::<String>()
+        };
+
+        assert_eq!(breaks(r#"fields: { size: "-${SIZE-1}" }"#), "");
+        assert_eq!(
+            breaks(r#"when: { "${MARK}": "N" }, fields: { size: "${SIZE-1}" }"#),
+            "11.00: 10.00"
+        );
+        let misspelled = breaks(r#"fields: { sise: "${SIZE-1}" }"#);
+        assert!(
+            misspelled.contains("no rule fills part.size"),
+            "{misspelled}"
+        );
+        assert!(misspelled.contains("part.sise"), "{misspelled}");
     }
 
     #[test]

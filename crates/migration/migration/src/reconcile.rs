@@ -8,7 +8,7 @@ use dujiang_types::rule::Verdict;
 use serde::{Deserialize, Serialize};
 
 use crate::breaks::Break;
-use crate::control_totals::{self, Check, FieldSums, ItemSums};
+use crate::control_totals::{self, CONTROL_TOTAL, FieldSums, ItemSums};
 use crate::decimal::Decimal;
 use crate::error::Error;
 use crate::source::{Chunk, Extract, Observer, key_of, key_values};
@@ -17,8 +17,6 @@ use crate::target::Target;
 /// The value of a break's `field` if the difference concerns a whole record, such as a missing or rejected one, instead
 /// of a single field.
 const RECORD: &str = "record";
-/// The type under which control totals and their breaks are reported.
-const CONTROL_TOTAL: &str = "control-total";
 
 /// What a reconciliation of a legacy extract with the application compares: the records and all totals, or only the
 /// records.
@@ -410,48 +408,19 @@ impl Comparison<'_> {
         let checks =
             control_totals::check(&self.extract.mapping, types, &item_sums, &self.stored_sums)?;
 
-        for Check {
-            name,
-            source,
-            target,
-            detail,
-            is_defective,
-        } in checks
-        {
-            let total = Total {
-                kind: CONTROL_TOTAL.to_owned(),
-                field: name,
-                group: detail,
-                source: source.to_string(),
-                target: target.to_string(),
-                difference: (target - source).to_string(),
-            };
-            if !is_defective {
-                self.result.totals.push(total.clone());
+        for check in checks {
+            if !check.is_defective {
+                self.result.totals.push(Total {
+                    kind: CONTROL_TOTAL.to_owned(),
+                    field: check.name.clone(),
+                    group: check.detail.clone(),
+                    source: check.source.to_string(),
+                    target: check.target.to_string(),
+                    difference: (check.target - check.source).to_string(),
+                });
             }
-
-            if is_defective || source != target {
-                let Total {
-                    kind,
-                    field,
-                    group,
-                    source,
-                    target,
-                    difference,
-                } = total;
-                let difference = Some(difference);
-                self.report(
-                    Break {
-                        kind,
-                        key: group,
-                        field,
-                        source,
-                        target,
-                        difference,
-                        explanation: None,
-                    },
-                    true,
-                )?;
+            if let Some(found) = check.into_break() {
+                self.report(found, true)?;
             }
         }
         Ok(())

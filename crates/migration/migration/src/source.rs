@@ -214,24 +214,17 @@ impl Extract {
             error,
         };
         let file = File::open(&path).map_err(|error| failed(Box::from(error)))?;
+        let mut reader = BufReader::with_capacity(1 << 18, file);
         framing
-            .check_size(
-                file.metadata()
-                    .map_err(|error| failed(Box::from(error)))?
-                    .len(),
-            )
+            .check_file(&mut reader)
             .map_err(|error| failed(Box::from(error)))?;
 
         let flattener = Flattener::new(&self.mapping.layout(dataset)?.1);
         let mut values = Values::new();
-        let result = for_each_record(
-            (&codec, framing),
-            BufReader::with_capacity(1 << 18, file),
-            |number, record| {
-                let record = record.map(|object| flattener.flatten(object, &mut values));
-                visit(number, record.map(|()| &values)).map_err(io::Error::other)
-            },
-        );
+        let result = for_each_record((&codec, framing), reader, |number, record| {
+            let record = record.map(|object| flattener.flatten(object, &mut values));
+            visit(number, record.map(|()| &values)).map_err(io::Error::other)
+        });
 
         result.map_err(|error| failed(Box::from(error)))
     }

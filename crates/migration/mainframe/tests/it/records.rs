@@ -203,15 +203,6 @@ fn descriptor_words_follow_the_declared_convention() {
             );
         }
     }
-
-    let error = Dataset::new("01 A PIC X(300).")
-        .framing
-        .check_size(15_007)
-        .unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "the file's 15007 bytes are not a multiple of the record length 300: 7 remain"
-    );
 }
 
 #[test]

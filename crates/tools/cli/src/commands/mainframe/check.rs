@@ -29,7 +29,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         position: 0,
         is_delta: false,
     };
-    let coverage = context.block_on(async { extract.coverage().await.map_err(Failure::failed) })?;
+    let coverage = context.block_on(async { extract.check().await.map_err(Failure::failed) })?;
 
     match args.output {
         Format::Json => output::json(&coverage)?,
@@ -61,7 +61,7 @@ fn print(coverage: &Coverage) -> Result<(), Failure> {
     }
     report::print_coverage(coverage)?;
     output::line(
-        "not examined: types, field names, duplicates and control totals; \
-         `dujiang mainframe load` and `dujiang mainframe reconcile` check them",
+        "only the application knows its types, keys and other fields; \
+         `dujiang mainframe load --dry-run` checks them",
     )
 }

@@ -202,7 +202,7 @@ impl Dataset {
 
 /// Opens a file for reading, or standard input if `path` is `-`. Also returns the size in bytes, which is `None` unless
 /// the input is a regular file.
-fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
+fn open(path: &Path) -> Result<(BufReader<File>, Option<u64>), Failure> {
     let file = File::open(if path == Path::new("-") {
         Path::new("/dev/stdin")
     } else {
@@ -222,16 +222,9 @@ fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
 /// the file is divided into records.
 fn open_dataset(path: &Path, framing: Framing) -> Result<(impl BufRead, Option<u64>), Failure> {
     let (mut reader, size) = open(path)?;
-    let start = reader.fill_buf().map_err(Failure::file("read", path))?;
-    framing.check_start(start).map_err(Failure::usage)?;
     framing
-        .check_size(size.unwrap_or_default())
-        .map_err(|cause| {
-            Failure::usage(cause).hint(
-                "check the copybook, --records, --record-length, --file-header and --file-trailer",
-            )
-        })?;
-
+        .check_file(&mut reader)
+        .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
     Ok((reader, size))
 }
 
