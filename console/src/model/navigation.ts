@@ -25,7 +25,7 @@ export const MENU = {
   pinned: ['overview', 'alerts', 'operations', 'explore'],
   workloads: ['environments', 'applications', 'services', 'machines', 'units', 'databases'],
   infrastructure: ['platform', 'datacenters', 'hosts', 'capacity', 'pools', 'controllers', 'settings'],
-  storage: ['volumes', 'snapshots', 'diskbackups', 'buckets', 'replicatedvolumes', 'caches', 'backups', 'lineage', 'migrationsets', 'maskingpolicies', 'waves', 'backuprepositories', 'objectstores'],
+  storage: ['volumes', 'snapshots', 'diskbackups', 'finalbackups', 'buckets', 'replicatedvolumes', 'caches', 'backups', 'lineage', 'migrationsets', 'maskingpolicies', 'waves', 'backuprepositories', 'objectstores'],
   networking: ['networks', 'loadbalancers', 'floatingaddresses', 'flowrules', 'flows', 'externalsystems', 'domains'],
   integration: ['servicemap', 'trafficpolicies', 'changefeeds', 'apis', 'subscriptions', 'configs', 'secrets', 'tlscertificates'],
   delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries', 'packagemirrors'],

@@ -4,7 +4,7 @@ mod data_integrity;
 pub(crate) mod imports;
 pub(crate) mod lineage;
 mod masking;
-mod repository_identity;
+mod repositories;
 mod restores;
 mod sequences;
 pub(crate) mod workflows;

@@ -2,6 +2,7 @@
 
 use dujiang_api::ConditionStatus::{self, False, True};
 use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, storage_uid};
+use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, FinalBackupSpec, RETENTION_FINALIZER};
 use dujiang_api::object_store::OBJECT_STORE;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_assignment::Work;
@@ -12,7 +13,7 @@ use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::{TestServer, host};
 use dujiang_harness::tenants::{id, make_cloud};
 use jiff::Timestamp;
-use reqwest::Method;
+use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use crate::apiserver::deletion::{WEB, billed, delete, delete_web, set_retention, web};
@@ -125,21 +126,108 @@ async fn deleted_bucket_is_restored_by_declaring_it() {
     let uid = server.get(BUCKET).await["metadata"]["uid"].take();
     assert_eq!(delete(&server, BUCKET).await.0, 409);
 
+    delete_bucket(&server, &hosts).await;
+    until(&server, &hosts, &[False, True]).await;
+
+    server.put(WEB, &with_bucket(Some(2))).await;
+    until(&server, &hosts, &[True, True]).await;
+    let metadata = server.get(BUCKET).await["metadata"].take();
+    assert_eq!(metadata["uid"], uid);
+    assert_eq!(metadata["finalizers"], json!([RETENTION_FINALIZER]));
+}
+
+async fn delete_bucket(server: &TestServer, hosts: &FakeHosts) {
     server.put(WEB, &with_bucket(None)).await;
     hosts
-        .until(&server, "unused", &|resources| {
+        .until(server, "unused", &|resources| {
             resources
                 .applications
                 .values()
                 .all(|application| application.declared_bucket().is_none())
         })
         .await;
-    assert_eq!(delete(&server, BUCKET).await.0, 200);
-    until(&server, &hosts, &[False, True]).await;
+    assert_eq!(delete(server, BUCKET).await.0, 200);
+}
 
-    server.put(WEB, &with_bucket(Some(2))).await;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn purged_bucket_is_restored_from_its_final_backup() {
+    let (server, hosts) = start().await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    set_retention(&server, 0).await;
+    let purged = bucket(&server.app().unguarded_snapshot());
+    let deleted_after = server.app().now();
+    delete_bucket(&server, &hosts).await;
+    until(&server, &hosts, &[]).await;
+
+    let cache = server.app().unguarded_snapshot();
+    let record = cache.list::<FinalBackupSpec>().next().unwrap();
+    assert!(record.spec.backup.time >= deleted_after);
+    let (status, body) = delete(&server, "/v1/backuprepositories/default").await;
+    let dependant = format!("finalbackups/emei/web/dev/{}", record.name());
+    assert!(status == 409 && body.contains(&dependant), "{body}");
+
+    let params = json!({"application": purged.id(), "final_backup": record.name()});
+    let refusal = request_restore(&server, &params)
+        .await
+        .text()
+        .await
+        .unwrap();
+    assert!(refusal.contains("declare it in dujiang.yaml"), "{refusal}");
+
+    // Another tenant's application does not find the backup, even by its id.
+    let other = "/v1/applications/web?scope=emeishan/web/dev";
+    let mut application = with_bucket(None);
+    application["spec"]["hostnames"] = json!(["other.localhost"]);
+    server.put(other, &application).await;
+    let foreign = json!({"application": id("emeishan/web/dev/web"), "final_backup": record.id()});
+    let refusal = request_restore(&server, &foreign)
+        .await
+        .text()
+        .await
+        .unwrap();
+    assert!(refusal.contains("has no final backup"), "{refusal}");
+
+    server.put(WEB, &with_bucket(Some(1))).await;
     until(&server, &hosts, &[True, True]).await;
-    assert_eq!(server.get(BUCKET).await["metadata"]["uid"], uid);
+    let operation = restore_with(&server, &hosts, &params).await;
+    assert!(!operation.status.state.is_unsuccessful(), "{operation:?}");
+
+    let world = hosts.world.state();
+    let read = world.executed.iter().find_map(|(_, work)| match work {
+        Work::Volume(task) if task.additions.is_some() => Some(&task.volume_uid),
+        _ => None,
+    });
+    assert_eq!(read, Some(&purged.metadata.uid));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_bucket_stays_until_its_failing_backup_is_given_up() {
+    let (server, hosts) = start().await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    set_retention(&server, 0).await;
+    let damaged = "another backup".to_owned();
+    hosts.world.state().damaged_file_backups.insert(damaged);
+
+    delete_bucket(&server, &hosts).await;
+    hosts
+        .until(&server, "failed", &|cache| {
+            bucket(cache).status.backup_failure.is_some()
+        })
+        .await;
+    server.advance(std::time::Duration::from_secs(60)).await;
+    let stored = server.get(BUCKET).await;
+    assert_eq!(stored["status"]["phase"], "active");
+    assert_eq!(stored["metadata"]["finalizers"][0], FINAL_BACKUP_FINALIZER);
+
+    let finalizers = json!({"finalizers": [RETENTION_FINALIZER]});
+    let larger = json!({"metadata": finalizers, "spec": {"quota_mib": 2}});
+    assert_eq!(server.try_put(BUCKET, &larger).await.status(), 409);
+
+    let given_up = json!({"metadata": finalizers, "spec": stored["spec"]});
+    server.put(BUCKET, &given_up).await;
+    until(&server, &hosts, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,14 +254,17 @@ async fn restore(server: &TestServer, hosts: &FakeHosts) -> Operation {
 
 async fn restore_to(server: &TestServer, hosts: &FakeHosts, time: Option<Timestamp>) -> Operation {
     let params = json!({"application": id("emei/web/dev/web"), "time": time});
-    let request = json!({"type": "restore-application", "params": params});
-    let response = server
-        .request(Method::POST, "/v1/operations")
-        .json(&request)
-        .send()
-        .await
-        .unwrap();
-    approve_as_another(server, response).await;
+    restore_with(server, hosts, &params).await
+}
+
+async fn request_restore(server: &TestServer, params: &Value) -> Response {
+    let body = json!({"type": "restore-application", "params": params});
+    let request = server.request(Method::POST, "/v1/operations");
+    request.json(&body).send().await.unwrap()
+}
+
+async fn restore_with(server: &TestServer, hosts: &FakeHosts, params: &Value) -> Operation {
+    approve_as_another(server, request_restore(server, params).await).await;
     server.settle().await;
 
     let last = |cache: &ResourceCache| {
@@ -308,6 +399,17 @@ async fn restore_adds_the_objects_that_were_written_after_the_backup() {
         current_uid: Some(original),
     };
     assert_eq!(additions(until).await, Some(from_bucket));
+
+    // The approver and the log learn which time the bucket returns to, and what it cannot have.
+    let operations = server
+        .get("/v1/operations?scope=emei/web/dev")
+        .await
+        .to_string();
+    let stated = format!(
+        "of {}, and keeps the writes up to {until}",
+        current().status.backups[0].time
+    );
+    assert!(operations.contains(&stated), "{operations}");
 
     // The original objects, with their times, are now only in the backup of the replaced files.
     let replaced = current().status.backups[1].clone();

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::deletion::{FinalBackupSpec, TombstoneSpec};
 use dujiang_api::member_set::{CLUSTER_SECRET, volumes_dir};
 use dujiang_api::service::ServiceSpec;
+use dujiang_assignment::Work;
 use dujiang_harness::server::problem;
 use dujiang_harness::tenants::id;
 use dujiang_pki::SigningRequest;
@@ -12,7 +13,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::platform::{CLASS, DEV, PROD, Platform, caller, class, path};
-use crate::apiserver::deletion::{delete, set_retention};
+use crate::apiserver::deletion::{billed, delete, set_retention};
 use crate::delivery::releases::{package_of, upload};
 
 const MANAGED: &str = "belongs to the service of the same name";
@@ -235,4 +236,50 @@ async fn deleted_service_keeps_its_volumes_until_it_is_purged() {
     platform.put_service(json!({"class": "example"})).await;
     platform.until_updated().await;
     assert_ne!(platform.members().routes.uid, routes.uid);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_service_runs_until_its_final_backup_which_a_successor_restores() {
+    let platform = Box::pin(Platform::with_service(DEV)).await;
+    let Platform { hosts, server, .. } = &platform;
+    let uid = platform.members().routes.uid;
+
+    // No member can take the backup, so the service outlasts its retention period of no hours.
+    let data_center = platform.service().status.members[0].dc.clone();
+    platform.set_unready(data_center.as_str());
+    platform
+        .until("unready", &|_| {
+            !platform.service().status.members[0].reason.is_empty()
+        })
+        .await;
+    let service = format!("{}&cascade=true", platform.path("services"));
+    assert_eq!(delete(server, &service).await.0, 200);
+    server.advance(Duration::from_secs(60)).await;
+    hosts.tick(server).await;
+    assert!(platform.application("orders").is_active());
+    assert_eq!(billed(server).await, 0);
+
+    platform.set_healthy();
+    platform
+        .until("purged", &|cache| cache.list::<ServiceSpec>().len() == 0)
+        .await;
+    let cache = server.app().unguarded_snapshot();
+    let record = cache.list::<FinalBackupSpec>().next().unwrap();
+
+    platform.put_service(json!({"class": "example"})).await;
+    platform.until_updated().await;
+    let params = json!({"service": platform.id(), "backup": record.name()});
+    hosts.run(server, "restore-service", params).await;
+
+    // The successor's own data is saved under its own UID.
+    let own = platform.members().routes.uid;
+    let world = hosts.world.state();
+    let mut read: Vec<&str> = Vec::new();
+    for (_, work) in &world.executed {
+        if let Work::Member(task) = work {
+            read.push(task.backup_uid());
+        }
+    }
+    assert_eq!(read, [&uid, &uid, &own, &uid]);
 }

@@ -82,6 +82,20 @@ def apply(kind, name, **spec):
     dujiang("apply", "-f", "-", stdin=json.dumps({"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}))
 
 
+def purge(kind: str, name: str) -> str:
+    """Deletes a resource of the dev/test zone without a retention period. Returns the name of its final backup."""
+
+    def names(kind: str) -> set[str]:
+        return {item["metadata"]["name"] for item in json.loads(dujiang("get", kind, "-o", "json"))["items"]}
+
+    apply("Zone", "dev-test", approval=False, retention_hours=0)
+    earlier = names("finalbackups")
+    wait_for(f"{name} to be unused", lambda: dujiang("delete", kind, name, "--yes"))
+    wait_for(f"the purge of {name}", lambda: name not in names(kind), timeout=2 * TIMEOUT)
+    [backup] = names("finalbackups") - earlier
+    return backup
+
+
 def psql(unit, query):
     return run(DUJIANG, "db", "psql", unit, "--data", DATA, "--", "-Atc", query)
 

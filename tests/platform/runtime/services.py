@@ -293,6 +293,18 @@ def restore(service):
         pass
 
 
+def purge(service: Service) -> None:
+    """A new service gets the data of a purged service, including a write after the last backup."""
+    service.acknowledged.append(service.write(HOME))
+    member().run("delete", "application", "orders", "--yes")
+    backup = cluster.purge("service", service.name)
+
+    service.create()
+    member().run("service", "restore", service.name, "--backup", backup)
+    service.deploy_client()
+    service.verify()
+
+
 def full(service):
     """All volumes fill up. The status says so, and larger volumes cure the fault."""
     with service.in_use():
@@ -307,7 +319,7 @@ def full(service):
 
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, region, restore, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, region, restore, purge, full]}
 
 
 def main():

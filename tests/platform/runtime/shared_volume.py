@@ -1,8 +1,9 @@
 """Takes an application with a shared volume through a full quota, a dead mount, a backup and a restore of its bucket.
 
-It needs root, a running platform, and the variables that suite.py describes.
+Then restores the final backups of a purged bucket and of a purged application's volume. It needs root, a running platform, and the variables that suite.py describes.
 """
 
+import json
 import os
 import re
 import signal
@@ -17,7 +18,7 @@ from applications import WORKSPACE
 from clients import Client
 from cluster import DATA, DATA_CENTERS, EXIT_FAILED, dujiang, run, unique, wait_for
 from deployments import ROOT, member, report
-from stateful import restore_to
+from stateful import approver, restore_to
 
 MANIFEST = """
 name: {name}
@@ -29,8 +30,30 @@ bucket: {{ quota_mib: 100, mount: true }}
 hostnames: [{name}.localhost]
 routes: [{{ prefix: / }}]
 """
+DIARY = """
+name: {name}
+owner: records
+command: sh serve
+cpu_millis: 200
+memory_mib: 128
+singleton: true
+volume: {{ quota_mib: 32 }}
+hostnames: [{name}.localhost]
+routes: [{{ prefix: / }}]
+"""
+# Each new volume gets another first entry.
+DIARY_SCRIPT = "test -e /volume/first || date +%s%N > /volume/first; sync /volume/first; exec python3 -m http.server --directory /volume $PORT"
+NO_SPACE = "No space left on device"
 # Larger than one part of the multipart upload with which a restore stores the object.
 LARGE_MIB = 40
+
+
+def deploy(name: str, manifest: str) -> None:
+    project = Path(WORKSPACE.name, name)
+    project.mkdir(exist_ok=True)
+    (project / "dujiang.yaml").write_text(manifest.format(name=name))
+    (project / "serve").write_text(DIARY_SCRIPT)
+    member().run("app", "deploy", project)
 
 
 class Gallery:
@@ -39,19 +62,18 @@ class Gallery:
     def __init__(self, name):
         self.name = name
         self.client = Client(f"{name}.localhost")
-
-        project = Path(WORKSPACE.name, name)
-        project.mkdir()
-        (project / "dujiang.yaml").write_text(MANIFEST.format(name=name))
-        member().run("app", "deploy", project)
+        deploy(name, MANIFEST)
 
     def shell(self, script):
         return member().run("app", "exec", self.name, "--", "sh", "-ec", script)
 
     def s3(self, key, *options):
         """Sends a request to the S3 API from within the application."""
+        return self.shell(self.curl(key, *options))
+
+    def curl(self, key: str, *options: str) -> str:
         signature = '--aws-sigv4 aws:amz:$AWS_REGION:s3 -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY -H x-amz-content-sha256:UNSIGNED-PAYLOAD'
-        return self.shell(f"curl -sS --fail {signature} {' '.join(options)} $AWS_ENDPOINT_URL/$BUCKET_NAME/{key}")
+        return f"curl -sS --fail {signature} {' '.join(options)} $AWS_ENDPOINT_URL/$BUCKET_NAME/{key}"
 
     def wait_for_status(self, path, status):
         def statuses():
@@ -75,17 +97,29 @@ def share(gallery, neighbor):
 
 
 def fill(gallery):
-    output = gallery.shell("head -c 101M /dev/zero > /tmp/f; cp /tmp/f /shared/too-large 2>&1 || true")
-    assert "Operation not permitted" in output, output
+    """A shell ignores the result of `close`, so each write beyond the quota must fail earlier."""
+    gallery.shell("echo kept > /shared/other")
+    output = gallery.shell("(head -c 101M /dev/zero > /shared/report) 2>&1 || echo refused")
+    assert NO_SPACE in output and "refused" in output, output
 
-    # A shell ignores the result of `close`. A file that it has emptied gets its content, and the next file is not emptied.
-    gallery.shell("echo old > /shared/report; echo kept > /shared/other; (head -c 101M /dev/zero; /bin/echo end) > /shared/report")
-    assert f"content-length: {(101 << 20) + 4}" in gallery.s3("report", "--head").lower()
-    assert "Operation not permitted" in gallery.shell("(echo new > /shared/other) 2>&1 || true")
+    # What `write` has accepted is stored, and stays within the quota.
+    size = int(re.search(r"content-length: (\d+)", gallery.s3("report", "--head").lower())[1])
+    assert 99 << 20 < size <= 100 << 20, size
+
+    # Small files take the last room. Each file whose redirection has succeeded has its content.
+    gallery.shell("for n in $(seq 99); do (echo $n > /shared/small-$n) || break; test $(cat /shared/small-$n) = $n; done; test $n != 99")
+
+    # With a lower quota, no later listing of the bucket finds any room.
+    deploy(gallery.name, MANIFEST.replace("quota_mib: 100", "quota_mib: 90"))
+    wait_for("the lower quota", lambda: cluster.get("bucket", gallery.name)["spec"]["quota_mib"] == 90)
+    for command in ["echo new > /shared/new", "echo new > /shared/other", "mkdir /shared/new", "truncate -s 1M /shared/other"]:
+        assert NO_SPACE in gallery.shell(f"({command}) 2>&1 || true"), command
     assert "kept" in gallery.s3("other")
+    assert "403" in gallery.shell(f"({gallery.curl('other', '-X PUT -d new')}) 2>&1 || true")
 
-    gallery.shell("rm /shared/report")
-    wait_for("room for a file", lambda: gallery.s3("other", "-X PUT -d ''"), lambda _: True)
+    # A full volume can still be read and cleared.
+    gallery.shell(f"test $(wc -c < /shared/report) = {size}; cmp -n {size} /shared/report /dev/zero; rm -f /shared/report /shared/small-*")
+    wait_for("room for a file", lambda: gallery.shell("echo new > /shared/other"), lambda _: True)
     gallery.wait_for_status("/album/first", 200)
 
 
@@ -136,16 +170,49 @@ def restore(gallery):
     wait_for("the other copies to be erased", lambda: "inactive_copies" not in cluster.get("bucket", gallery.name)["status"])
 
 
+def restore_final_backup(name: str, backup: str) -> None:
+    operation = json.loads(dujiang("app", "restore", name, "--backup", backup, "-o", "json"))["metadata"]["name"]
+    dujiang("approve", operation, "--yes", "--identity", approver())
+    member().run("operation", "watch", operation)
+
+
+def purge_bucket(gallery: Gallery) -> None:
+    """What was written after the last backup survives the purge, and joins the objects of the next bucket."""
+    gallery.shell("echo last > /shared/last")
+    deploy(gallery.name, re.sub("bucket: .*", "", MANIFEST).replace("/shared", "/tmp"))
+    backup = cluster.purge("bucket", gallery.name)
+
+    deploy(gallery.name, MANIFEST)
+    gallery.shell("test ! -e /shared/last; echo next > /shared/next")
+    restore_final_backup(gallery.name, backup)
+    gallery.shell("grep last /shared/last; grep next /shared/next")
+
+
+def purge_volume() -> None:
+    name = unique("diary")
+    client = Client(f"{name}.localhost")
+    deploy(name, DIARY)
+    first = client.request("/first").json()
+    backup = cluster.purge("application", name)
+
+    deploy(name, DIARY)
+    assert client.request("/first").json() != first
+    restore_final_backup(name, backup)
+    wait_for("the purged volume's entry", lambda: client.request("/first").json() == first)
+
+
 def main():
     with cluster.in_scope(cluster.PLATFORM):
         dujiang("apply", "-f", ROOT / "examples/storage.yaml")
 
     gallery = Gallery(unique("gallery"))
     share(gallery, Gallery(unique("neighbor")))
-    for phase in [fill, kill_mounts, restore]:
+    for phase in [fill, kill_mounts, restore, purge_bucket]:
         report(f"== {phase.__name__}")
         phase(gallery)
 
+    report("== purge_volume")
+    purge_volume()
     report("passed")
 
 

@@ -97,6 +97,7 @@ export const messages = {
     settings: 'Settings',
     objectstores: 'Object store',
     buckets: 'Buckets',
+    finalbackups: 'Final backups',
     replicatedvolumes: 'Replicated volumes',
     rollouts: 'Rollouts',
     changefeeds: 'Change feeds',

@@ -97,6 +97,7 @@ export const messages = {
     settings: '平台设置',
     objectstores: '对象存储',
     buckets: '存储桶',
+    finalbackups: '最终备份',
     replicatedvolumes: '多副本卷',
     rollouts: '灰度发布',
     changefeeds: '变更流',

@@ -540,6 +540,10 @@ tests:
       - { series: 'dujiang_control_replicated_volume_used_bytes{application="b"}', values: "80x10" }
       - { series: 'dujiang_control_replicated_volume_quota_bytes{application="a"}', values: "100x10" }
       - { series: 'dujiang_control_replicated_volume_quota_bytes{application="b"}', values: "100x10" }
+      - { series: 'dujiang_control_bucket_used_bytes{application="b"}', values: "90x10" }
+      - { series: 'dujiang_control_bucket_quota_bytes{application="b"}', values: "100x10" }
+      - { series: 'dujiang_control_application_files_used_bytes{application="b"}', values: "90x10" }
+      - { series: 'dujiang_control_application_files_quota_bytes{application="b"}', values: "100x10" }
       - { series: 'dujiang_control_replicated_volume_backup_overdue{application="a"}', values: "1x10" }
       - { series: 'dujiang_control_replicated_volume_backup_overdue{application="b"}', values: "0x10" }
       - { series: 'dujiang_control_bucket_backup_overdue{application="a"}', values: "1x10" }
@@ -555,9 +559,17 @@ tests:
       - eval_time: 8m
         alertname: VolumeAlmostFull
         exp_alerts:
-          - exp_labels: { severity: warning, application: a }
+          - exp_labels: { severity: warning, application: a, storage: volume }
             exp_annotations:
-              summary: "The volume of a is almost full"
+              summary: "The quota for the volume of a is almost used up"
+              runbook_url: docs/runbooks/applications.md#volumealmostfull
+          - exp_labels: { severity: warning, application: b, storage: bucket }
+            exp_annotations:
+              summary: "The quota for the bucket of b is almost used up"
+              runbook_url: docs/runbooks/applications.md#volumealmostfull
+          - exp_labels: { severity: warning, application: b, storage: files }
+            exp_annotations:
+              summary: "The quota for the files of b is almost used up"
               runbook_url: docs/runbooks/applications.md#volumealmostfull
       - eval_time: 8m
         alertname: VolumeBackupOverdue

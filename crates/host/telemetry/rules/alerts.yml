@@ -649,11 +649,16 @@ groups:
           summary: "A singleton of {{ $labels.application }} is not ready"
           runbook_url: docs/runbooks/applications.md#singletonnotready
       - alert: VolumeAlmostFull
-        expr: max by (application) (dujiang_control_replicated_volume_used_bytes / dujiang_control_replicated_volume_quota_bytes) > 0.85
+        expr: |
+          max by (application, storage) (
+            label_replace(dujiang_control_replicated_volume_used_bytes / dujiang_control_replicated_volume_quota_bytes, "storage", "volume", "", "")
+            or label_replace(dujiang_control_bucket_used_bytes / dujiang_control_bucket_quota_bytes, "storage", "bucket", "", "")
+            or label_replace(dujiang_control_application_files_used_bytes / dujiang_control_application_files_quota_bytes, "storage", "files", "", "")
+          ) > 0.85
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The volume of {{ $labels.application }} is almost full"
+          summary: "The quota for the {{ $labels.storage }} of {{ $labels.application }} is almost used up"
           runbook_url: docs/runbooks/applications.md#volumealmostfull
       - alert: VolumeBackupOverdue
         expr: max by (application) (dujiang_control_replicated_volume_backup_overdue) == 1

@@ -43,6 +43,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "configs" => json!({"values": {}}),
         "databases" => json!({"application": NAME, "origin": "initial"}),
         "externalsystems" => json!({"address": "127.0.0.1", "health_port": 1}),
+        "finalbackups" => json!({"source_kind": "Bucket", "source_name": NAME, "uid": "a",
+            "backup": {"id": "a", "time": "2020-01-01T00:00:00Z", "bytes": 0, "key_version": 1}}),
         "flowrules" => json!({"from": "a/b/c", "to": NAME, "ports": [1], "reason": "test"}),
         "invoices" => json!({"month": "2020-01", "currency": "EUR", "lines": [], "total": "0.00"}),
         "loadbalancers" => json!({"machines": [NAME], "ports": [1]}),

@@ -5,13 +5,17 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::ConditionStatus;
 use dujiang_api::archive::ArchiveStatus;
-use dujiang_backup::Repository;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_backup::{Error, Repository};
+use dujiang_harness::fake_hosts;
+use dujiang_harness::fleet::UNIT;
+use dujiang_harness::server::{TestServer, problem};
 use dujiang_platform::cluster::Cluster;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::backups::start_s3;
+use super::backups::{curl, start_s3};
 use super::support::json_of;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -19,26 +23,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn open(spec: &Value) -> Repository {
     Repository::open(&serde_json::from_value(spec.clone()).unwrap()).unwrap()
-}
-
-/// Sends a request to S3 with curl, which has its own implementation of the request signature.
-async fn curl(spec: &Value, path: &str, args: &[&str]) -> Vec<u8> {
-    let field = |name: &str| spec["s3"][name].as_str().unwrap().to_owned();
-    let keys: Value =
-        dujiang_service::files::read_s3_keys(Path::new(&field("credentials_file"))).unwrap();
-    let output = Command::new("curl")
-        .args("-fsS --noproxy * --aws-sigv4 aws:amz:local:s3 --user".split(' '))
-        .arg(format!("key:{}", keys["secret_key"].as_str().unwrap()))
-        .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--cacert"])
-        .arg(field("ca_file"))
-        .args(args)
-        .arg(format!("https://{}/{path}", field("endpoint")))
-        .output()
-        .await
-        .unwrap();
-
-    assert!(output.status.success(), "{path}: {output:?}");
-    output.stdout
 }
 
 /// Creates a bucket with Object Lock on the S3 service of the repository `spec`.
@@ -170,6 +154,68 @@ async fn conforms_and_locks(engine: &str) {
 
     spec["s3"]["bucket"] = json!("missing");
     assert!(open(&spec).get("a").await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: needs SeaweedFS"]
+async fn emptied_or_mistyped_prefix_is_not_the_repository() {
+    const PATH: &str = "/v1/backuprepositories/default";
+
+    let dir = tempfile::tempdir().unwrap();
+    let (_s3, spec) = start_s3(dir.path(), "seaweedfs").await;
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+
+    let marked = async || {
+        server.settle().await;
+        server.get(PATH).await["spec"].take()
+    };
+    let is_refused = async |spec: &Value| {
+        let result = open(spec).put("a", vec![1], None).await;
+        matches!(result, Err(Error::UnknownRepository(_)))
+    };
+
+    // Version 0.2 has stored the repository without an identity. Only a prefix that has its backups is marked.
+    open(&spec).put("unit-1/a", vec![1], None).await.unwrap();
+    for (path, is_emptied) in [("/emptied", true), ("/dujiang", false)] {
+        let cache = server.app().unguarded_snapshot();
+        let mut stored = cache
+            .get::<BackupRepositorySpec>("default")
+            .unwrap()
+            .clone();
+        stored.spec = serde_json::from_value(spec.clone()).unwrap();
+        stored.spec.path = path.into();
+        server.app().save(stored).await.unwrap();
+        assert_eq!(is_refused(&marked().await).await, is_emptied, "{path}");
+    }
+
+    let known = marked().await;
+    let content = curl(&spec, "backups/dujiang/_identity", &[]).await;
+    assert_eq!(known["identity"], str::from_utf8(&content).unwrap().trim());
+
+    let mut mistyped = spec.clone();
+    mistyped["path"] = json!("/dujang");
+    let refusal = problem(server.try_put(PATH, &json!({"spec": mistyped})).await).await;
+    assert!(refusal.detail.contains("location changes"), "{refusal}");
+    mistyped["identity"] = known["identity"].clone();
+    server.put(PATH, &json!({"spec": mistyped})).await;
+    assert!(is_refused(&marked().await).await);
+    server.put(PATH, &json!({"spec": known})).await;
+    assert!(!is_refused(&marked().await).await);
+
+    // Applying the manifest again does not accept the emptied prefix.
+    curl(&spec, "backups/dujiang/_identity", &["-X", "DELETE"]).await;
+    server.put(PATH, &json!({"spec": spec})).await;
+    assert!(is_refused(&marked().await).await);
+
+    let mut accepted = spec.clone();
+    accepted["identity"] = json!("new");
+    server.put(PATH, &json!({"spec": accepted})).await;
+    assert!(!is_refused(&marked().await).await);
+    assert!(is_refused(&known).await);
 }
 
 /// Waits until everything so far is archived, and all conditions are met.

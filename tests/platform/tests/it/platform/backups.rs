@@ -293,6 +293,26 @@ pub(super) async fn start_s3(dir: &Path, engine: &str) -> (Child, Value) {
     )
 }
 
+/// Sends a request to S3 with curl, which has its own implementation of the request signature.
+pub(super) async fn curl(spec: &Value, path: &str, args: &[&str]) -> Vec<u8> {
+    let field = |name: &str| spec["s3"][name].as_str().unwrap().to_owned();
+    let keys: Value =
+        dujiang_service::files::read_s3_keys(Path::new(&field("credentials_file"))).unwrap();
+    let output = Command::new("curl")
+        .args("-fsS --noproxy * --aws-sigv4 aws:amz:local:s3 --user".split(' '))
+        .arg(format!("key:{}", keys["secret_key"].as_str().unwrap()))
+        .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--cacert"])
+        .arg(field("ca_file"))
+        .args(args)
+        .arg(format!("https://{}/{path}", field("endpoint")))
+        .output()
+        .await
+        .unwrap();
+
+    assert!(output.status.success(), "{path}: {output:?}");
+    output.stdout
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: two platforms and SeaweedFS"]
 async fn restores_platform_from_s3_and_secret() {
@@ -301,9 +321,25 @@ async fn restores_platform_from_s3_and_secret() {
     let secret = cluster.manifest().with_file_name("kept-secret");
     let (_s3, repository) = start_s3(manifest.parent().unwrap(), "seaweedfs").await;
     cluster
-        .edit_manifest("BackupRepository", "default", repository)
+        .edit_manifest("BackupRepository", "default", repository.clone())
         .unwrap();
     cluster.up().await.unwrap();
+
+    let marker = "backups/dujiang/_identity";
+    let identity = String::from_utf8(curl(&repository, marker, &[]).await).unwrap();
+    curl(&repository, marker, &["-X", "DELETE"]).await;
+    let error = failure(&cluster, "db backup unit-1").await;
+    assert!(error.contains("not the known backup repository"), "{error}");
+    let put = [
+        "-X",
+        "PUT",
+        "-H",
+        "content-type: text/plain",
+        "-d",
+        &identity,
+    ];
+    curl(&repository, marker, &put).await;
+
     let load = cluster.load(RATE, Mix::default(), 5).await.unwrap();
     until_acknowledged(&load, 60).await;
     load.stop().await.unwrap();

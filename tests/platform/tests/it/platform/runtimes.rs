@@ -237,7 +237,7 @@ fn mariadb_is_imported_and_redis_keeps_its_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_is_maintained_and_restored() {
-    let cluster = run_service_phases("mariadb", &["redeploy", "restore", "full"]).await;
+    let cluster = run_service_phases("mariadb", &["redeploy", "restore", "purge", "full"]).await;
 
     let scope: Scope = "suite/runtime/dev".parse().unwrap();
     let hosts = Suite {
