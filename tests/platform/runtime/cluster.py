@@ -86,7 +86,7 @@ def purge(kind: str, name: str) -> str:
     """Deletes a resource of the dev/test zone without a retention period. Returns the name of its final backup."""
 
     def names(kind: str) -> set[str]:
-        return {item["metadata"]["name"] for item in json.loads(dujiang("get", kind, "-o", "json"))["items"]}
+        return {item["metadata"]["name"] for item in json.loads(dujiang("get", kind, "-o", "json"))}
 
     apply("Zone", "dev-test", approval=False, retention_hours=0)
     earlier = names("finalbackups")
