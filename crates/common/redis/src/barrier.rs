@@ -109,6 +109,20 @@ impl Barrier {
     }
 }
 
+/// Runs one round on a connection to the primary in `route`, and returns the connection.
+pub(crate) async fn replicate(
+    route: CacheRoute,
+    connection: Connection,
+) -> Result<Connection, Error> {
+    let round = Round {
+        number: 0,
+        route,
+        connection,
+        replicas: 0,
+    };
+    Ok(round.run().await?.connection)
+}
+
 impl Round {
     fn poll_commands(&self) -> [Command; 3] {
         let wait = format!("WAIT {} {WAIT_MS}", self.replicas);

@@ -5,17 +5,31 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::resp::{is_error, number, scalars};
 
-/// The common commands that change no data. Any other command counts as a write, which costs only time.
+/// The common commands that neither read nor change data.
+#[rustfmt::skip]
+const WITHOUT_DATA: &[&str] = &[
+    "CLIENT", "COMMAND", "CONFIG", "DISCARD", "ECHO", "HELLO", "INFO", "MULTI", "PING", "PSUBSCRIBE", "PUBLISH", "PUBSUB",
+    "PUNSUBSCRIBE", "SCRIPT", "SELECT", "SPUBLISH", "SSUBSCRIBE", "SUBSCRIBE", "SUNSUBSCRIBE", "TIME", "UNSUBSCRIBE",
+    "UNWATCH", "WATCH",
+];
+/// The common commands that only read data. Any other command counts as a write, which costs only time.
 #[rustfmt::skip]
 const READS: &[&str] = &[
-    "BITCOUNT", "BITPOS", "CLIENT", "COMMAND", "CONFIG", "DBSIZE", "DISCARD", "DUMP", "ECHO", "EVALSHA_RO", "EVAL_RO",
-    "EXISTS", "EXPIRETIME", "GEODIST", "GEOPOS", "GEOSEARCH", "GET", "GETBIT", "GETRANGE", "HELLO", "HEXISTS", "HGET",
-    "HGETALL", "HKEYS", "HLEN", "HMGET", "HSCAN", "HSTRLEN", "HVALS", "INFO", "KEYS", "LINDEX", "LLEN", "LPOS", "LRANGE",
-    "MGET", "MULTI", "PING", "PSUBSCRIBE", "PTTL", "PUBLISH", "PUBSUB", "PUNSUBSCRIBE", "SCAN", "SCARD", "SCRIPT", "SDIFF",
-    "SELECT", "SINTER", "SISMEMBER", "SMEMBERS", "SMISMEMBER", "SPUBLISH", "SRANDMEMBER", "SSCAN", "SSUBSCRIBE", "STRLEN",
-    "SUBSCRIBE", "SUNION", "SUNSUBSCRIBE", "TIME", "TTL", "TYPE", "UNSUBSCRIBE", "UNWATCH", "WATCH", "XINFO", "XLEN",
-    "XPENDING", "XRANGE", "XREAD", "XREVRANGE", "ZCARD", "ZCOUNT", "ZMSCORE", "ZRANGE", "ZRANGEBYLEX", "ZRANGEBYSCORE",
-    "ZRANK", "ZREVRANGE", "ZREVRANGEBYSCORE", "ZREVRANK", "ZSCAN", "ZSCORE",
+    "BITCOUNT", "BITPOS", "DBSIZE", "DUMP", "EVALSHA_RO", "EVAL_RO", "EXISTS", "EXPIRETIME", "GEODIST", "GEOPOS",
+    "GEOSEARCH", "GET", "GETBIT", "GETRANGE", "HEXISTS", "HGET", "HGETALL", "HKEYS", "HLEN", "HMGET", "HSCAN", "HSTRLEN",
+    "HVALS", "KEYS", "LINDEX", "LLEN", "LPOS", "LRANGE", "MGET", "PTTL", "SCAN", "SCARD", "SDIFF", "SINTER", "SISMEMBER",
+    "SMEMBERS", "SMISMEMBER", "SRANDMEMBER", "SSCAN", "STRLEN", "SUNION", "TTL", "TYPE", "XINFO", "XLEN", "XPENDING",
+    "XRANGE", "XREAD", "XREVRANGE", "ZCARD", "ZCOUNT", "ZMSCORE", "ZRANGE", "ZRANGEBYLEX", "ZRANGEBYSCORE", "ZRANK",
+    "ZREVRANGE", "ZREVRANGEBYSCORE", "ZREVRANK", "ZSCAN", "ZSCORE",
+];
+/// The prefixes of the errors that tell something about the data.
+const ERRORS_ABOUT_DATA: [&str; 6] = [
+    "-WRONGTYPE",
+    "-BUSYGROUP",
+    "-BUSYKEY",
+    "-NOGROUP",
+    "-ERR no such key",
+    "-ERR value is not",
 ];
 
 #[derive(Debug, Clone)]
@@ -94,12 +108,23 @@ impl Command {
         String::from_utf8_lossy(arg).to_ascii_uppercase()
     }
 
-    /// Whether the command may have changed data, given its `reply`.
-    pub(crate) fn may_have_written(&self, reply: &[u8]) -> bool {
+    /// Whether the command reads data, and changes none.
+    pub(crate) fn is_read(&self) -> bool {
+        READS.contains(&self.name.as_str())
+    }
+
+    /// Whether the command's `reply` confirms a write, or shows data.
+    pub(crate) fn depends_on_data(&self, reply: &[u8]) -> bool {
         // A script can fail, or answer anything, after it has written.
-        let is_script = matches!(self.name.as_str(), "EVAL" | "EVALSHA" | "FCALL");
-        is_script
-            || !(is_error(reply) || reply == b"+QUEUED\r\n" || READS.contains(&self.name.as_str()))
+        if matches!(self.name.as_str(), "EVAL" | "EVALSHA" | "FCALL") {
+            true
+        } else if is_error(reply) {
+            ERRORS_ABOUT_DATA
+                .iter()
+                .any(|prefix| reply.starts_with(prefix.as_bytes()))
+        } else {
+            reply != b"+QUEUED\r\n" && !WITHOUT_DATA.contains(&self.name.as_str())
+        }
     }
 
     /// For a blocking command such as `BLPOP`, returns a copy whose timeout is reduced by `waited`. Returns `None` for

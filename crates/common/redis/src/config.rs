@@ -12,6 +12,8 @@ use crate::credentials::Login;
 /// The name of the file with a cache server's certificate, key and trusted CAs. The file lies beside the server's
 /// configuration file.
 pub const IDENTITY_FILE: &str = "identity.pem";
+/// The name of a cache server's working directory, which holds the data.
+pub const DATA_DIR: &str = "data";
 
 const VALKEY: &str = "/usr/bin/valkey-server";
 const REDIS: &str = "/usr/bin/redis-server";

@@ -56,6 +56,11 @@ impl Connection {
         Ok(connection)
     }
 
+    /// Returns the stream, for a reply that is not RESP. No earlier reply may be unread.
+    pub(crate) fn into_stream(self) -> Box<TlsStream<TcpStream>> {
+        self.stream
+    }
+
     pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
         timeout(SEND_TIMEOUT, self.stream.write_all(bytes)).await??;
         Ok(timeout(SEND_TIMEOUT, self.stream.flush()).await??)

@@ -43,6 +43,14 @@ pub enum Error {
     /// The agent's directive contains no version of the application's key.
     #[error("the host has no trusted version of the application's key")]
     NoKey,
+    /// A restore has found that the server is not the primary, or that clients can log in.
+    #[error("the cache's primary has changed during the restore; run the restore again")]
+    NotLocked,
+    /// A scratch server has exited instead of loading a backup.
+    #[error(
+        "the server cannot load the backup, which is damaged or from a newer engine; use another backup"
+    )]
+    UnreadableBackup,
     /// No primary became reachable while the relay held the client's commands.
     #[error("the cache has no reachable primary; see `dujiang get caches`")]
     NoPrimary,

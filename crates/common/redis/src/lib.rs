@@ -1,7 +1,7 @@
 //! Both ends of a durable cache on Redis or Valkey: the agent's [`Server`] driver, and the sidecar's [`Relay`].
 //!
 //! The engine replicates asynchronously, so the relay holds the reply to each write until a [`Barrier`] has seen the
-//! write on the replicas.
+//! write on the replicas. The reply to a read is held too if the primary has such a write.
 //!
 //! When the primary changes, the old primary must stop accepting writes, and the relay must know which commands it can
 //! safely resend. Each epoch therefore has its own ACL user:
@@ -16,7 +16,9 @@
 //! and is refused with `NOPERM`, which the relay withholds. Once chengdu-2 is promoted with epoch 8, the relay logs in
 //! there as `client-8` and resends the command. The program sees one reply, and the counter rises once.
 
+mod backup;
 mod barrier;
+mod checksums;
 mod command;
 mod config;
 mod connection;
@@ -33,8 +35,9 @@ mod session;
 mod session_state;
 mod volatile;
 
+pub use backup::Scratch;
 pub use barrier::Barrier;
-pub use config::{IDENTITY_FILE, durable_config, executable};
+pub use config::{DATA_DIR, IDENTITY_FILE, durable_config, executable};
 pub use error::Error;
 pub use memory::MemoryBudget;
 pub use relay::Relay;

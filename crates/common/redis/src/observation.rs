@@ -27,11 +27,14 @@ pub(crate) fn attribute<'a>(line: &'a str, separators: &[char], name: &str) -> O
         .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Which clients can log in as the ACL user of an epoch. The state only advances, in the order of the variants.
+/// Which clients can log in as the ACL user of an epoch. The state advances in the order of the variants,
+/// except that a lock ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
     Subscribers,
     Everyone,
+    /// The user has no password, because a restore is replacing the data.
+    Locked,
     Closed,
 }
 
@@ -45,6 +48,8 @@ fn parse_user(line: &str) -> Option<(Epoch, Admission)> {
     let passwords = rules.matches('#').count();
     let admission = if rules.split(' ').any(|rule| rule == "off") {
         Admission::Closed
+    } else if passwords == 0 {
+        Admission::Locked
     } else if passwords > 1 {
         Admission::Everyone
     } else {
@@ -132,6 +137,10 @@ impl Observation {
         self.info.field("role") == Some("master") && !self.marker.is_sealed
     }
 
+    pub(crate) fn run_id(&self) -> Option<&str> {
+        self.info.field("run_id")?.get(..RUN_ID_LEN)
+    }
+
     /// The bytes that were appended to the append-only file since its last rewrite.
     pub(crate) fn aof_growth_bytes(&self) -> u64 {
         let current = self.info.number("aof_current_size").unwrap_or_default();
@@ -155,9 +164,10 @@ impl Observation {
             ))
         });
         let idle_s = self.info.number("master_last_io_seconds_ago");
+        let admission = self.users.get(&self.marker.epoch);
 
         Some(CacheReport {
-            run_id: self.info.field("run_id")?.get(..RUN_ID_LEN)?.to_owned(),
+            run_id: self.run_id()?.to_owned(),
             marker: self.marker,
             offset: if offset > INITIAL_OFFSET_MAX {
                 offset
@@ -167,7 +177,9 @@ impl Observation {
             sync_version: self.sync.version,
             position: self.sync.position,
             discarded_at: None,
-            is_open: self.users.get(&self.marker.epoch) == Some(&Admission::Everyone),
+            is_damaged: false,
+            is_open: matches!(admission, Some(Admission::Everyone | Admission::Locked)),
+            is_locked: admission == Some(&Admission::Locked),
             is_streaming: idle_s.is_some_and(|idle_s| idle_s <= STREAMING_IDLE_S_MAX),
             lag_ms: lag_ms.collect(),
             used_kib: u32::try_from(self.info.number("used_memory")? / 1024).ok()?,

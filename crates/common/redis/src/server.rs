@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
@@ -12,6 +13,7 @@ use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_types::{Epoch, HostId};
 use tokio::time::sleep;
 
+use crate::checksums::Checksums;
 use crate::command::Command;
 use crate::config::IDENTITY_FILE;
 use crate::connection::Connection;
@@ -89,18 +91,26 @@ pub struct Server {
     identity: Identity,
     key: ApplicationKey,
     process: Option<Process>,
+    checksums: Checksums,
 }
 
 impl Server {
     /// Creates the driver without connecting to the server. `identity` and `key` are the application's certificate and
-    /// key on this host.
-    pub fn new(host: HostId, address: SocketAddr, identity: Identity, key: ApplicationKey) -> Self {
+    /// key on this host. `dir` has the server's configuration file and its data directory.
+    pub fn new(
+        host: HostId,
+        address: SocketAddr,
+        identity: Identity,
+        key: ApplicationKey,
+        dir: PathBuf,
+    ) -> Self {
         Self {
             host,
             address,
             identity,
             key,
             process: None,
+            checksums: Checksums::new(dir),
         }
     }
 
@@ -123,11 +133,18 @@ impl Server {
             Err(_) => {}
         }
 
-        result
+        let mut report = result?;
+        report.is_damaged = self.checksums.update(&report.run_id).await?;
+
+        // Operators have accepted this primary's data. A rewrite ends the suspicion, and is refused while one is running.
+        if report.is_damaged && report.is_open {
+            let _ = self.open().await?.run("BGREWRITEAOF").await;
+        }
+        Ok(report)
     }
 
     /// Makes a cache primary that is about to stop refuse all clients, and marks the end of its writes, so that a
-    /// replica can take over at once and without loss. Does nothing unless the server is an unsealed primary.
+    /// replica can take over at once and without loss. Also records the last checksums of any server's files.
     pub async fn seal(&mut self) -> Result<(), Error> {
         let mut process = self.connect().await?;
         let observed = Observation::read(&mut process.connection).await?;
@@ -135,7 +152,19 @@ impl Server {
         if observed.is_unsealed_primary() {
             process.seal(&observed).await?;
         }
+
+        let run_id = observed.run_id().ok_or(Error::Protocol)?;
+        self.checksums.update(run_id).await?;
         Ok(())
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Opens a new connection with the agent's permissions.
+    pub(crate) async fn open(&self) -> Result<Connection, Error> {
+        Connection::open(&self.identity, &self.key, self.address, Login::Agent).await
     }
 
     async fn connect(&mut self) -> Result<Process, Error> {
@@ -143,10 +172,8 @@ impl Server {
             return Ok(process);
         }
 
-        let connection =
-            Connection::open(&self.identity, &self.key, self.address, Login::Agent).await?;
         Ok(Process {
-            connection,
+            connection: self.open().await?,
             keys: Vec::new(),
             history: OffsetHistory::default(),
             upstream: None,
@@ -211,6 +238,11 @@ impl Process {
             self.promote(&observed, directive).await?;
         } else if observed.is_unsealed_primary() && (must_yield || directive.must_fence(&report)) {
             self.seal(&observed).await?;
+        } else if is_elected && status.is_locked() && admission == Some(Admission::Everyone) {
+            self.lock(directive).await?;
+        } else if is_binding && !status.is_locked() && admission == Some(Admission::Locked) {
+            self.configure(directive).await?;
+            self.admit_clients(status.epoch).await?;
         } else if has_old_sync_set {
             self.store_sync_set(directive).await?;
         } else if let Some(route) = new_upstream {
@@ -243,7 +275,12 @@ impl Process {
     /// The server rewrites that file by itself. But a rewrite can fail, for example for lack of memory, and the server then waits up
     /// to an hour while the file grows. A primary with a full file therefore refuses writes until a rewrite has succeeded.
     async fn configure(&mut self, directive: Directive<'_>) -> Result<(), Error> {
-        let memory_mib = directive.memory_mib;
+        // The keys of a cache that was full can take a little more memory when they are restored. Zero means no limit.
+        let memory_mib = if directive.status.is_locked() {
+            0
+        } else {
+            directive.memory_mib
+        };
         self.configure_at_ms = directive.now_ms + CONFIGURE_INTERVAL_MS;
 
         let min_replicas = if self.is_aof_full {
@@ -370,11 +407,33 @@ impl Process {
             self.store_sync_set(directive).await?;
 
             self.admit_replicas(epoch).await?;
-            self.admit_subscribers(epoch).await?;
-            sleep(SUBSCRIBER_HEAD_START).await;
+            if !directive.status.is_locked() {
+                self.admit_subscribers(epoch).await?;
+                sleep(SUBSCRIBER_HEAD_START).await;
+            }
         }
 
-        self.admit_clients(epoch).await
+        if directive.status.is_locked() {
+            self.lock(directive).await
+        } else {
+            self.admit_clients(epoch).await
+        }
+    }
+
+    /// Disconnects all clients, and lets no client log in. The epoch continues, and relays hold their commands.
+    async fn lock(&mut self, directive: Directive<'_>) -> Result<(), Error> {
+        let user = Login::Client(directive.status.epoch).user();
+        let commands = [
+            format!("ACL SETUSER {user} on resetpass"),
+            format!("CLIENT KILL USER {user}"),
+        ];
+        self.connection
+            .send_commands(&commands.each_ref().map(|line| Command::line(line)))
+            .await?;
+        for _ in commands {
+            self.connection.reply().await?;
+        }
+        self.configure(directive).await
     }
 
     /// Ends the primary's epoch: refuses all clients, and then writes the sealed marker. The marker follows the last

@@ -4,6 +4,9 @@
 //! A sealed server refuses every command, but an open server also refuses the commands that the tenant may not use. A
 //! refusal is therefore withheld until a later reply shows which case applies. If the client sends no further command,
 //! the session sends a `PING` to find out.
+//!
+//! A read can show a write that the replicas lack, and that a failover would undo. A *check* therefore follows each run
+//! of reads in the same pipeline, and asks whether the primary has such a write. Only then do the reads need a barrier.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -13,6 +16,7 @@ use dujiang_pki::ApplicationKey;
 
 use crate::command::Command;
 use crate::error::Error;
+use crate::marker::{READ_SETTLED, SETTLED};
 use crate::memory::SMALL_BYTES;
 use crate::output::Output;
 use crate::resp::{BYTES_MAX, is_error};
@@ -45,6 +49,7 @@ enum Origin {
     Restoration,
     Transaction,
     Probe,
+    Check,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,8 @@ struct Request {
     /// The bytes that this command contributes to the session's backlog.
     size: usize,
     first_sent_at: Option<Instant>,
+    /// Whether the command is a read that a check follows.
+    is_checked: bool,
 }
 
 impl Request {
@@ -63,6 +70,7 @@ impl Request {
             command,
             origin,
             first_sent_at: None,
+            is_checked: false,
         }
     }
 }
@@ -92,6 +100,8 @@ pub(crate) struct Session {
     /// How many replies the first command in flight has received so far. A command such as `SUBSCRIBE` gets one reply
     /// per channel.
     partial_replies: usize,
+    /// Whether the server may be in a transaction after the commands sent so far, and would add a check to that.
+    may_be_queueing: bool,
 }
 
 impl Session {
@@ -207,6 +217,19 @@ impl Session {
                 break;
             }
 
+            // The check must not wait behind a command that can block.
+            request.is_checked = request.command.is_read() && !self.may_be_queueing;
+            if !request.is_checked || request.command.name == "XREAD" {
+                self.check_reads(&mut bytes);
+            }
+            match request.command.name.as_str() {
+                "MULTI" => self.may_be_queueing = true,
+                "EXEC" | "DISCARD" if request.command.args.is_empty() => {
+                    self.may_be_queueing = false
+                }
+                _ => {}
+            }
+
             let shortened = request
                 .first_sent_at
                 .and_then(|at| request.command.after(now.duration_since(at)));
@@ -218,7 +241,17 @@ impl Session {
             self.in_flight.push_back(request);
         }
 
+        self.check_reads(&mut bytes);
         bytes
+    }
+
+    /// Adds a check to `bytes` if the last command in flight is a read that needs one.
+    fn check_reads(&mut self, bytes: &mut Vec<u8>) {
+        if self.in_flight.back().is_some_and(|last| last.is_checked) {
+            let check = Command::line(READ_SETTLED);
+            check.encode(bytes);
+            self.in_flight.push_back(Request::new(check, Origin::Check));
+        }
     }
 
     /// Whether `request` must wait for the commands in flight. In particular, a client's command waits until the
@@ -226,7 +259,7 @@ impl Session {
     fn must_wait(&self, request: &Request) -> bool {
         let is_local = CONNECTION_COMMANDS.contains(&request.command.name.as_str());
         match self.in_flight.back() {
-            Some(last) => is_local || last.origin != request.origin,
+            Some(last) => is_local || last.origin != request.origin && last.origin != Origin::Check,
             None => is_local && self.output.is_holding(),
         }
     }
@@ -268,9 +301,14 @@ impl Session {
     fn deliver(&mut self, reply: &[u8]) -> Result<(), Error> {
         let request = self.in_flight.pop_front().ok_or(Error::Protocol)?;
         match request.origin {
+            Origin::Client if request.is_checked => self.output.push_unchecked(reply),
             Origin::Client => self
                 .output
-                .push(reply, request.command.may_have_written(reply)),
+                .push(reply, request.command.depends_on_data(reply)),
+            Origin::Check => {
+                self.output.end_check(reply != SETTLED);
+                return Ok(());
+            }
             Origin::Restoration if is_error(reply) => return Err(Error::StateLost),
             Origin::Transaction if is_error(reply) && request.command.name == "MULTI" => {
                 return Err(Error::StateLost);
@@ -293,6 +331,9 @@ impl Session {
     /// the old server may have executed a command without replying, or if the client relies on that server to
     /// invalidate cached values.
     pub(crate) fn leave_server(&mut self) -> Result<(), Error> {
+        self.output.end_check(true);
+        self.may_be_queueing = false;
+
         let mut unanswered = self.in_flight.iter().skip(self.refusals.len());
         if unanswered.any(|request| request.origin == Origin::Client) {
             return Err(Error::OutcomeUnknown);
@@ -382,6 +423,34 @@ mod tests {
         assert!(session.output.begin_barrier());
         session.output.end_barrier();
         assert_eq!(session.output.ready, "-NOPERM save\r\n:1\r\n");
+    }
+
+    #[test]
+    fn reads_need_a_barrier_only_while_a_write_is_pending() {
+        let commands = ["GET a", "GET b", "BLPOP c 0"];
+        assert_eq!(session(&commands, &["+a", "+b"]).output.ready, "");
+        assert_eq!(
+            session(&commands, &["+a", "+b", ":1"]).output.ready,
+            "+a\r\n+b\r\n"
+        );
+
+        for check in [":0", "-ERR Function not found"] {
+            let mut session = session(&commands, &["+a", "+b", check]);
+            assert_eq!(session.output.ready, "");
+            assert!(session.output.begin_barrier());
+        }
+    }
+
+    #[test]
+    fn no_check_becomes_part_of_a_transaction() {
+        let mut session = Session::default();
+        for line in ["MULTI", "GET a", "DISCARD now", "GET b", "EXEC", "GET c"] {
+            session.enqueue(Command::line(line));
+        }
+        session.take_commands(Instant::now());
+
+        let mut origins = session.in_flight.iter().map(|request| request.origin);
+        assert_eq!(origins.position(|origin| origin == Origin::Check), Some(6));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The admission step for services, for the applications that run them, and for the secrets that the platform keeps.
 
+use std::collections::BTreeSet;
+
 use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
 use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
 use dujiang_api::service::{ServiceClassSpec, ServiceSpec};
@@ -9,6 +11,7 @@ use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, Admiss
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_types::validation::join;
+use dujiang_types::{DcId, Scope};
 
 use crate::members::callers;
 
@@ -29,7 +32,10 @@ impl AdmissionStep for ServiceAdmission {
 
         match (request.kind.info.kind.as_str(), &mut request.new) {
             (ServiceSpec::KIND, Some(new)) => complete(context, new, old),
-            (ApplicationSpec::KIND, Some(new)) => check_application(reader, new, old, is_client),
+            (ApplicationSpec::KIND, Some(new)) => {
+                check_uses(context, new, old)?;
+                check_application(reader, new, old, is_client)
+            }
             (ServiceSpec::KIND | ApplicationSpec::KIND, None) => {
                 old.map_or(Ok(()), |old| check_deletion(reader, old))
             }
@@ -76,23 +82,14 @@ fn complete(
     }
 
     if spec.data_centers.is_empty() {
-        let all: Vec<_> = reader.list::<DataCenterSpec>().collect();
-        let is_dev_test = context
-            .unguarded()
-            .unguarded_snapshot()
-            .is_in_zone(&service.metadata.scope, DEV_TEST);
-        let Some(count) = default_members(is_dev_test, all.len()) else {
-            return Err(rejected(format!(
-                "a replicated service needs three data centers, and one member alone loses its data with its disk; add a data center, or request one member with `dujiang service create {} --class {} --data-centers DC`",
-                service.metadata.name, spec.class
-            )));
-        };
-
-        spec.data_centers = all
-            .iter()
-            .take(count)
-            .filter_map(|dc| dc.id().parse().ok())
-            .collect();
+        let scope = &service.metadata.scope;
+        spec.data_centers = default_data_centers(
+            context,
+            scope,
+            &service.metadata.name,
+            &spec.class,
+            &class.spec,
+        )?;
     }
 
     // Repeating a write with omitted fields changes nothing, although the input differs from the stored spec.
@@ -105,6 +102,56 @@ fn complete(
     }
 
     *new = service.to_document();
+    Ok(())
+}
+
+/// The data centers of a new service `name` that names none. Fails with the choices if no default is safe.
+fn default_data_centers(
+    context: &AdmissionContext<'_>,
+    scope: &Scope,
+    name: &str,
+    class_name: &str,
+    class: &ServiceClassSpec,
+) -> ApiResult<BTreeSet<DcId>> {
+    let all: Vec<_> = context.reader.list::<DataCenterSpec>().collect();
+    let is_dev_test = context
+        .unguarded()
+        .unguarded_snapshot()
+        .is_in_zone(scope, DEV_TEST);
+    if class.single_member && !is_dev_test {
+        return Err(rejected(format!(
+            "the class {class_name} does not replicate, and one member alone loses its newest data with its disk; use a replicated class or a durable cache, or request one member with `dujiang service create {name} --class {class_name} --data-centers DC`"
+        )));
+    }
+    let Some(count) = default_members(is_dev_test, all.len()) else {
+        return Err(rejected(format!(
+            "a replicated service needs three data centers, and one member alone loses its data with its disk; add a data center, or request one member with `dujiang service create {name} --class {class_name} --data-centers DC`"
+        )));
+    };
+
+    let chosen = all.iter().take(count);
+    Ok(chosen.filter_map(|dc| dc.id().parse().ok()).collect())
+}
+
+/// Refuses an application that begins to use a service which is missing, and which the platform could not create.
+fn check_uses(
+    context: &AdmissionContext<'_>,
+    new: &Document,
+    old: Option<&Document>,
+) -> ApiResult<()> {
+    let reader = &context.reader;
+    for (name, class_name) in new.spec["uses"].as_object().into_iter().flatten() {
+        let is_new = old.is_none_or(|old| old.spec["uses"].get(name).is_none());
+        if is_new
+            && let Some(class_name) = class_name.as_str()
+            && reader
+                .get::<ServiceSpec>(&new.scope().id_of(name))
+                .is_none()
+            && let Some(class) = reader.get::<ServiceClassSpec>(class_name)
+        {
+            default_data_centers(context, new.scope(), name, class_name, &class.spec)?;
+        }
+    }
     Ok(())
 }
 

@@ -1,7 +1,8 @@
-//! Starts the scheduled backups of services, and exports whether they are overdue.
+//! Starts the scheduled backups of services and durable caches, and exports whether they are overdue.
 
 use std::time::Duration;
 
+use dujiang_api::cache::{BackupCache, Cache, DurableCacheSpec};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::service::{BackupService, Service, ServiceSpec};
@@ -12,6 +13,7 @@ use dujiang_control_core::operations::controller_operation;
 use dujiang_databases::file_backups::{self, BackupHistory};
 use dujiang_store::Txn;
 use dujiang_types::AppId;
+use jiff::Timestamp;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,18 +45,29 @@ impl Controller for BackupScheduler {
             .map(|operation| &operation.spec)
             .collect();
 
+        let is_running = |durable: &&Cache| {
+            let application = cache.get::<ApplicationSpec>(durable.id());
+            application.is_some_and(|application| {
+                application.is_active() && application.spec.has_durable_cache()
+            })
+        };
+        let services = cache
+            .list::<ServiceSpec>()
+            .filter(has_backups)
+            .map(Subject::Service);
+        let caches = cache
+            .list::<DurableCacheSpec>()
+            .filter(is_running)
+            .map(Subject::Cache);
+        let subjects: Vec<Subject<'_>> = services.chain(caches).collect();
+
         let mut overdue = Vec::new();
         let mut due = Vec::new();
-        for service in cache.list::<ServiceSpec>().filter(has_backups) {
-            let history = BackupHistory {
-                created_at: service.metadata.created_at.unwrap_or_default(),
-                last: service.status.backups.last(),
-                has_failed: service.status.backup_failure.is_some(),
-                scheduled_at: service.status.backup_scheduled_at,
-            };
+        for subject in subjects {
+            let history = subject.history();
             let is_overdue = history.is_overdue(schedule.unwrap_or_default(), cluster.now());
             overdue.push((
-                vec![("application", service.id().to_owned())],
+                vec![("application", subject.id().to_owned())],
                 f64::from(is_overdue),
             ));
 
@@ -62,44 +75,97 @@ impl Controller for BackupScheduler {
             let is_busy = service.metadata.deleted_at.is_some()
                 || unfinished
                     .iter()
-                    .any(|spec| spec.target.name == service.id());
+                    .any(|spec| spec.target.name == subject.id());
             if !is_busy && schedule.is_some_and(|schedule| history.is_due(schedule, cluster.now()))
             {
-                due.push(service);
+                due.push(subject);
             }
         }
         cluster.metrics.set_gauge(
             "service_backup_overdue",
-            "Whether the service's backup has failed, or is late by a whole interval",
+            "Whether the backup of a service or a durable cache has failed, or is late by a whole interval",
             overdue,
         );
 
         let running = unfinished
             .iter()
-            .filter(|spec| spec.is::<BackupService>())
+            .filter(|spec| spec.is::<BackupService>() || spec.is::<BackupCache>())
             .count();
         let next = due
             .into_iter()
-            .min_by_key(|service| service.status.backup_scheduled_at);
-        if let Some(service) = next
+            .min_by_key(|subject| subject.history().scheduled_at);
+        if let Some(subject) = next
             && running < file_backups::CONCURRENT_MAX
         {
-            start(cluster, service.clone()).await?;
+            cluster.commit(subject.start(cluster.now())?).await?;
         }
         Ok(Action::RequeueAfter(CHECK_INTERVAL))
     }
 }
 
-async fn start(cluster: &Cluster, mut service: Service) -> ApiResult<()> {
-    let now = cluster.now();
-    let spec = OperationSpec::new(&BackupService {
-        service: AppId::new(service.id()).map_err(ApiError::internal)?,
-    });
-    let summary = format!("back up the service {}", service.name());
-    service.status.backup_scheduled_at = Some(now);
+/// What has scheduled backups.
+#[derive(Clone, Copy)]
+enum Subject<'a> {
+    Service(&'a Service),
+    Cache(&'a Cache),
+}
 
-    let mut txn = Txn::new();
-    txn.save(&controller_operation(spec, &summary, service.scope(), now))?;
-    txn.save(&service)?;
-    cluster.commit(txn).await.map(drop)
+impl<'a> Subject<'a> {
+    fn id(self) -> &'a str {
+        match self {
+            Self::Service(service) => service.id(),
+            Self::Cache(cache) => cache.id(),
+        }
+    }
+
+    fn history(self) -> BackupHistory<'a> {
+        match self {
+            Self::Service(Service {
+                metadata, status, ..
+            }) => BackupHistory {
+                created_at: metadata.created_at.unwrap_or_default(),
+                last: status.backups.last(),
+                has_failed: status.backup_failure.is_some(),
+                scheduled_at: status.backup_scheduled_at,
+            },
+            Self::Cache(Cache {
+                metadata, status, ..
+            }) => BackupHistory {
+                created_at: metadata.created_at.unwrap_or_default(),
+                last: status.backups.last(),
+                has_failed: status.backup_failure.is_some(),
+                scheduled_at: status.backup_scheduled_at,
+            },
+        }
+    }
+
+    /// The transaction that starts a backup, and records the attempt.
+    fn start(self, now: Timestamp) -> ApiResult<Txn> {
+        let id = AppId::new(self.id()).map_err(ApiError::internal)?;
+        let mut txn = Txn::new();
+
+        let operation = match self {
+            Self::Service(stored) => {
+                let mut service = stored.clone();
+                service.status.backup_scheduled_at = Some(now);
+                txn.save(&service)?;
+
+                let spec = OperationSpec::new(&BackupService { service: id });
+                let summary = format!("back up the service {}", service.name());
+                controller_operation(spec, &summary, service.scope(), now)
+            }
+            Self::Cache(stored) => {
+                let mut cache = stored.clone();
+                cache.status.backup_scheduled_at = Some(now);
+                txn.save(&cache)?;
+
+                let spec = OperationSpec::new(&BackupCache { application: id });
+                let summary = format!("back up the durable cache of {}", cache.name());
+                controller_operation(spec, &summary, cache.scope(), now)
+            }
+        };
+
+        txn.save(&operation)?;
+        Ok(txn)
+    }
 }

@@ -1,15 +1,17 @@
 //! The controller of clustered applications: creates their secret, lists their callers, records their first start, and
-//! closes them during a restore.
+//! closes them during a restore. It also closes a durable cache during its restore.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::cache::{DurableCacheSpec, RestoreCache};
 use dujiang_api::member_set::CLUSTER_SECRET;
-use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::operation::{Operation, OperationSpec, Params};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::RestoreService;
 use dujiang_api::settings::ConfigSpec;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::ApiResult;
 use uuid::Uuid;
@@ -33,15 +35,16 @@ impl Controller for Members {
             let cache = cluster.unguarded_snapshot();
             let clustered = cache.applications.values().filter(has_members);
             queue.add_all(clustered.map(Application::id));
+            queue.add_all(cache.caches.keys());
         }
 
         for application in event.versions::<ApplicationSpec>() {
             let used = application.declared_uses().into_keys();
             queue.add_all(used.map(|name| application.scope().id_of(name)));
         }
-        let restores = event
-            .versions::<OperationSpec>()
-            .filter(|operation| is_closing(operation));
+        let restores = event.versions::<OperationSpec>().filter(|operation| {
+            is_closing::<RestoreService>(operation) || is_closing::<RestoreCache>(operation)
+        });
         queue.add_all(restores.map(|operation| operation.spec.target.name.as_str()));
 
         let written = event.written::<ApplicationSpec>().filter(has_members);
@@ -50,6 +53,14 @@ impl Controller for Members {
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let cache = cluster.unguarded_snapshot();
+        if let Some(stored) = cache.get::<DurableCacheSpec>(id)
+            && stored.status.is_closed != is_closed::<RestoreCache>(&cache, id)
+        {
+            let mut durable = stored.clone();
+            durable.status.is_closed = !stored.status.is_closed;
+            cluster.save(durable).await?;
+        }
+
         let Some(stored) = cache
             .get::<ApplicationSpec>(id)
             .filter(|application| application.is_active())
@@ -73,10 +84,7 @@ impl Controller for Members {
             cache.list_in::<ApplicationSpec>(stored.scope()),
             stored.name(),
         );
-        // The operation is the only record of the closure, so the members reopen however the operation ends.
-        next.is_closed = cache
-            .list::<OperationSpec>()
-            .any(|operation| operation.spec.target.name == id && is_closing(operation));
+        next.is_closed = is_closed::<RestoreService>(&cache, id);
         next.is_initialized = set.is_initialized
             || observe(cluster, stored)
                 .iter()
@@ -96,9 +104,16 @@ impl Controller for Members {
     }
 }
 
-fn is_closing(operation: &Operation) -> bool {
+/// Whether a restore of the type `P` keeps applications out of `id`. The operation is the only record of the closure, so
+/// the closure ends however the operation ends.
+fn is_closed<P: Params>(cache: &ResourceCache, id: &str) -> bool {
+    let mut operations = cache.list::<OperationSpec>();
+    operations.any(|operation| operation.spec.target.name == id && is_closing::<P>(operation))
+}
+
+fn is_closing<P: Params>(operation: &Operation) -> bool {
     let status = &operation.status;
-    operation.spec.is::<RestoreService>()
+    operation.spec.is::<P>()
         && !status.state.is_finished()
         && status
             .step

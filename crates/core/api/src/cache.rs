@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_types::error::{Code, Problem};
-use dujiang_types::{DcId, Epoch, HostId, ScopeLevel};
+use dujiang_types::{AppId, DcId, Epoch, HostId, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::bucket::FileBackup;
 use crate::host::HostSpec;
+use crate::operation::Target;
 use crate::platform::ApplicationSpec;
-use crate::{AccessClass, Condition, ConditionStatus, Kind, Object, Reference};
+use crate::{AccessClass, Condition, ConditionStatus, Kind, Object, Reference, params};
 
 /// The condition that is true while the primary accepts commands.
 pub const READY: &str = "Ready";
@@ -52,6 +54,22 @@ pub struct CacheStatus {
     /// The last time that a server's damaged data was replaced by the data of another server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_repair: Option<CacheRepair>,
+    /// Whether a running restore keeps applications out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
+    /// Whether a restore has begun to replace the keys, and has not completed. Applications stay out until one completes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
+    /// The backups, oldest first. Each has passed a test restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<FileBackup>,
+    /// Why the last backup or test restore failed. The listed backups may be damaged until a new one succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_failure: Option<String>,
+    /// When the last scheduled backup was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub backup_scheduled_at: Option<Timestamp>,
     /// The cache's health. `Ready` means that the primary accepts commands, and `Replicated` that a replica in another
     /// data center is in sync.
     pub conditions: Vec<Condition>,
@@ -126,6 +144,11 @@ impl CacheStatus {
         (self.sync.epoch == self.epoch).then_some(&self.sync)
     }
 
+    /// Whether the primary must keep applications out, because of a restore.
+    pub fn is_locked(&self) -> bool {
+        self.is_closed || self.is_incomplete
+    }
+
     /// Whether the primary is on `host`.
     pub fn is_primary(&self, host: &HostId) -> bool {
         self.primary.as_ref() == Some(host)
@@ -180,6 +203,7 @@ pub struct EpochMarker {
 /// An agent's report about the server of a durable cache on its host. No report is sent while the server is down or is
 /// loading its data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct CacheReport {
     /// The Redis `run_id`, which identifies the server process.
     pub run_id: String,
@@ -197,14 +221,42 @@ pub struct CacheReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub discarded_at: Option<Timestamp>,
-    /// Whether the server accepts the commands of clients.
+    /// Whether the server has loaded files that contradict their checksums, and has not yet replaced that data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
+    /// Whether the server is a promoted primary, which accepts the commands of clients unless it is locked.
     pub is_open: bool,
+    /// Whether the primary keeps applications out, because of a restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_locked: bool,
     /// Whether the server is a replica that has recently received data from its primary.
     pub is_streaming: bool,
     /// For each connected replica, the age in milliseconds of the oldest write that it has not acknowledged.
     pub lag_ms: BTreeMap<HostId, u64>,
     /// The memory that the server uses, in KiB.
     pub used_kib: u32,
+}
+
+fn application_target(application: &AppId) -> Target {
+    Target::new("applications", application.as_str())
+}
+
+params! {
+    /// Backs up an application's durable cache, and proves in a scratch server that the backup restores.
+    BackupCache = "backup-cache", |params| application_target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+    }
+    /// Replaces the keys of an application's durable cache by one of its backups.
+    RestoreCache = "restore-cache", |params| application_target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+        /// The ID of the backup.
+        pub backup: String,
+        /// Whether to skip the backup of the current keys, by which the restore could be undone.
+        #[serde(default)]
+        pub discard_current: bool,
+    }
 }
 
 impl Kind for DurableCacheSpec {

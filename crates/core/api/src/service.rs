@@ -51,6 +51,9 @@ pub struct ServiceClassSpec {
     /// The settings that a tenant can change, by name.
     #[serde(default)]
     pub parameters: BTreeMap<String, ServiceParameter>,
+    /// Whether the engine does not replicate, so that a service has exactly one member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single_member: bool,
     /// What a service with three members loses in a failure.
     pub loss: ServiceLoss,
     /// The ports, scripts and bindings of the members. Their volume size is the default and the minimum.

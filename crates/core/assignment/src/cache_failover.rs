@@ -12,7 +12,8 @@
 //!
 //! 1. A server with a proof is the candidate. Its promotion also fences the old primary, whose writes wait for that
 //!    server in vain.
-//! 2. If every such server has restarted, their data is compared, and the data that reaches furthest wins.
+//! 2. If every such server has restarted, their data is compared, and the data that reaches furthest wins. Data
+//!    that contradicts its checksums takes no part.
 //! 3. The epoch rises, and the candidate's agent promotes the candidate. The other servers copy its data.
 //!
 //! For example, the primary of epoch 3 in chengdu-1 has answered `INCR` with 1,015 when it crashes at 10:00:00. The
@@ -95,7 +96,7 @@ impl CacheView {
                 self.serve(&mut status, report);
                 if self.update_sync_set(&mut status, report, self.now_ms.saturating_sub(stalled_ms))
                 {
-                    (ConditionStatus::True, "the primary accepts commands")
+                    readiness(&status)
                 } else {
                     timer.stalled_ms = Some(stalled_ms);
                     (
@@ -117,10 +118,12 @@ impl CacheView {
                     (ConditionStatus::False, "the primary is being promoted")
                 } else {
                     timer.started_ms = Some(started_ms);
-                    (
-                        ConditionStatus::False,
-                        "waiting for a server with the latest writes; if none can return, set cache.unclean_failover",
-                    )
+                    let reason = if self.lacks_intact_data(&status) {
+                        "every reachable server with the latest writes has damaged files; to continue with that data or to restore a backup, set cache.unclean_failover"
+                    } else {
+                        "waiting for a server with the latest writes; if none can return, set cache.unclean_failover"
+                    };
+                    (ConditionStatus::False, reason)
                 }
             }
         };
@@ -243,10 +246,16 @@ impl CacheView {
         status.sealing |= should_leave && has_successor;
     }
 
-    /// Records as a repair that an agent has set aside data that its server could not load.
+    /// Records as a repair that a replica's data is damaged, or that its agent has set aside data that it could not load.
     fn record_discarded_data(&self, status: &mut CacheStatus) {
         for (host, report) in self.reports(status) {
-            if let (Some(time), Some(source)) = (report.discarded_at, &status.primary)
+            let mut repairs = status.last_repair.iter();
+            let is_known = repairs.any(|last| {
+                last.host == *host && self.now.duration_since(last.time) < REPAIR_NOTICE
+            });
+            let found_at = (report.is_damaged && !is_known).then_some(self.now);
+
+            if let (Some(time), Some(source)) = (found_at.or(report.discarded_at), &status.primary)
                 && source != host
                 && status
                     .last_repair
@@ -333,6 +342,18 @@ impl CacheView {
                 .any(|(_, report)| (report.marker.epoch, report.sync_version) > recorded)
     }
 
+    /// Whether a server reports damaged data, and no intact server that reports has had every acknowledged write.
+    fn lacks_intact_data(&self, status: &CacheStatus) -> bool {
+        let reports = self.reports(status);
+        let has_intact_holder = reports.iter().any(|(host, report)| {
+            is_intact(report) && (status.is_primary(host) || status.sync.proven.contains_key(*host))
+        });
+
+        status.confirmed_epoch > Epoch(0)
+            && !has_intact_holder
+            && reports.iter().any(|(_, report)| report.is_damaged)
+    }
+
     /// Returns the best server for the next epoch, and how long its election must wait for other servers, in
     /// milliseconds. `None` if no reporting server is known to have every acknowledged write.
     fn candidate(&self, status: &CacheStatus) -> Option<(&HostId, &CacheReport, u64)> {
@@ -360,7 +381,7 @@ impl CacheView {
             } else {
                 report.offset
             };
-            // A server that has not restarted has read nothing from files, which have no checksums.
+            // A server that has not restarted has read nothing from files.
             let is_unbroken = report.run_id == status.run_id || has_proof(status, host, report);
             let rank = (self.suits_primary(host), is_unbroken, preference(host));
             (report.marker.epoch, offset, rank)
@@ -378,9 +399,18 @@ impl CacheView {
             ));
         }
 
+        if self.lacks_intact_data(status) && !self.unclean_failover {
+            return None;
+        }
+
         // Without a position, as in data that version 0.2 has written, the old primary has the most.
         let &(host, report) = reports.iter().max_by_key(|(host, report)| {
-            (extent(report), status.is_primary(host), preference(host))
+            (
+                is_intact(report),
+                extent(report),
+                status.is_primary(host),
+                preference(host),
+            )
         })?;
         if reports.len() == status.members.len() {
             return Some((host, report, 0));
@@ -460,13 +490,29 @@ impl CacheView {
         status.primary = Some(host.clone());
         status.run_id.clone_from(&report.run_id);
         status.sealing = false;
+        self.record_discarded_data(status);
         true
     }
 }
 
 /// Whether a server's data ends with the seal of the recorded epoch, which follows every write of that epoch.
 fn has_whole_epoch(status: &CacheStatus, report: &CacheReport) -> bool {
-    report.marker.epoch == status.epoch && report.marker.is_sealed
+    report.marker.epoch == status.epoch && report.marker.is_sealed && !report.is_damaged
+}
+
+/// Whether a server has data, and no damage is known.
+fn is_intact(report: &CacheReport) -> bool {
+    report.marker.epoch > Epoch(0) && !report.is_damaged
+}
+
+/// The condition `Ready` of a cache whose primary can acknowledge writes.
+fn readiness(status: &CacheStatus) -> (ConditionStatus, &'static str) {
+    if status.is_locked() {
+        let reason = "applications are locked out until a restore completes; if the restore has failed, run it again";
+        (ConditionStatus::False, reason)
+    } else {
+        (ConditionStatus::True, "the primary accepts commands")
+    }
 }
 
 /// Whether the reporting process is a proven replica. A replica is empty after it has failed to load a primary's data.

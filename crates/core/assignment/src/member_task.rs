@@ -18,6 +18,10 @@ pub struct MemberTask {
     /// For the final backup of a purged service, the UID that names the restic repositories instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_uid: Option<String>,
+    /// Whether the task is about the application's durable cache instead of a member. The agent then does the work of the
+    /// scripts itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cache: bool,
     /// The address of the member's sidecar.
     pub address: SocketAddr,
     /// The number of the member's volume.

@@ -7,6 +7,7 @@ mod agent;
 mod application_files;
 mod builds;
 mod cache;
+mod cache_backup;
 mod cache_file;
 mod certificates;
 mod commands;

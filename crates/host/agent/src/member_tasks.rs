@@ -1,27 +1,33 @@
-//! Runs the tasks that connect a member's data scripts to a restic repository, or to a user's dump.
+//! Runs the tasks that connect a member's data scripts, or a durable cache, to a restic repository, or to a user's dump.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::bucket::FileBackup;
 use dujiang_api::member_set::DataScript;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::{TaskError, TaskHandle};
-use dujiang_members::{Purpose, Request, Server, Tunnel, run_script};
+use dujiang_members::{NotUtf8, Purpose, Request, Server, Tunnel, run_script};
 use dujiang_pki::{AllowedPeers, Connector, Role};
+use dujiang_service::lock;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, empty};
+use tokio::process::ChildStdin;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::dumps;
+use crate::cache_backup::CacheAccess;
+use crate::dumps::{self, Spool};
 use crate::shared::Shared;
 use crate::volume::Restic;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The name of the only file in a service's restic snapshot.
 const BACKUP_FILE: &str = "backup";
+/// The line before a dump that has been converted to UTF-8, for the `import` script.
+const DECODED_LINE: &str = "DECODED\n";
 
 /// Runs a member's task, until the task is done or withdrawn.
 pub(crate) async fn run(
@@ -66,9 +72,7 @@ impl LocalMember<'_> {
                 let parent = self.shared.options.member_volumes_dir(&self.request.uid);
                 crate::encryption::prepare(&self.shared.options.data, &parent)?;
                 let spool = dumps::receive(self.shared, &parent, sha256, task).await?;
-                let dump = tokio::fs::File::open(spool.file()).await?;
-                self.feed(DataScript::Import, dump, async { Ok(()) })
-                    .await?
+                Box::pin(self.import(&spool)).await?
             }
         };
 
@@ -93,6 +97,49 @@ impl LocalMember<'_> {
         .await?;
         restic.file = BACKUP_FILE;
         Ok(restic)
+    }
+
+    /// Passes a dump to the `import` script as it is, because a dump can have binary values. If the script finds that the
+    /// dump is not in an encoding that the dump declares, and the whole file is text, passes the decoded text.
+    async fn import(&self, spool: &Spool) -> io::Result<String> {
+        let run = |path: PathBuf| async move {
+            let dump = tokio::fs::File::open(path).await?;
+            self.feed(DataScript::Import, dump, async { Ok(()) }).await
+        };
+
+        match Box::pin(run(spool.file())).await {
+            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<NotUtf8>()) => {
+                match spool.decode(DECODED_LINE).await? {
+                    Some(decoded) => Box::pin(run(decoded)).await,
+                    None => Err(error),
+                }
+            }
+            result => result,
+        }
+    }
+
+    /// The durable cache that the task is about; `None` if the task is about a member.
+    fn cache(&self) -> io::Result<Option<CacheAccess>> {
+        if !self.request.is_cache {
+            return Ok(None);
+        }
+
+        let access = lock(&self.shared.cache_access)
+            .get(&self.request.application)
+            .cloned();
+        access.map(Some).ok_or_else(|| {
+            io::Error::other("the cache has left this host; start the operation again")
+        })
+    }
+
+    /// Copies a new backup to `output`, and returns the backup's size in bytes.
+    async fn write_backup(&self, output: &mut ChildStdin) -> io::Result<u64> {
+        if let Some(cache) = self.cache()? {
+            return cache.back_up(output).await;
+        }
+
+        let tunnel = self.start(DataScript::Backup).await?;
+        run_script(tunnel, empty(), async { Ok(()) }, output).await
     }
 
     async fn start(&self, script: DataScript) -> io::Result<Tunnel> {
@@ -120,12 +167,11 @@ impl LocalMember<'_> {
         restic.prepare().await?;
 
         let time = Timestamp::now();
-        let tunnel = self.start(DataScript::Backup).await?;
         let mut bytes = 0;
         let count = &mut bytes;
         let id = restic
             .back_up(|mut input| async move {
-                *count = run_script(tunnel, empty(), async { Ok(()) }, &mut input).await?;
+                *count = Box::pin(self.write_backup(&mut input)).await?;
                 Ok(())
             })
             .await?;
@@ -188,6 +234,10 @@ impl LocalMember<'_> {
         input: impl AsyncRead + Unpin,
         confirmed: impl Future<Output = io::Result<()>>,
     ) -> io::Result<String> {
+        if let Some(cache) = self.cache()? {
+            return Box::pin(cache.load(script, input, confirmed)).await;
+        }
+
         // The sidecar shortens the output of every script except `backup`.
         let mut summary = Vec::new();
         run_script(self.start(script).await?, input, confirmed, &mut summary).await?;

@@ -15,6 +15,7 @@ use dujiang_service::{layout, lock};
 use dujiang_types::{AppId, UnitId};
 use tokio::runtime::Handle;
 
+use crate::cache_backup::CacheAccess;
 use crate::certificates::CertificateManager;
 use crate::commands::Preparations;
 use crate::endpoint::Endpoint;
@@ -49,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) unassigned_units: Mutex<Vec<UnitId>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
     pub(crate) caches: Mutex<BTreeMap<AppId, CacheReport>>,
+    /// How tasks reach the servers of the durable caches on this host, as the main loop has last described them.
+    pub(crate) cache_access: Mutex<BTreeMap<AppId, CacheAccess>>,
     pub(crate) storage: Mutex<Option<Arc<StorageReport>>>,
     /// When the last report that the leader accepted was sent, in milliseconds of `CLOCK_BOOTTIME`. Before the first
     /// such report, the time at which the agent started.
@@ -100,6 +103,7 @@ impl Shared {
             instances: Mutex::default(),
             commands: Mutex::default(),
             caches: Mutex::default(),
+            cache_access: Mutex::default(),
             storage: Mutex::default(),
             leader_seen_ms: AtomicU64::new(boottime_ms()),
             versions: BTreeMap::from([(

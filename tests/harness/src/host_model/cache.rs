@@ -42,6 +42,7 @@ pub(super) fn cache_reports(
             sync_version: status.sync.version,
             is_streaming: has_primary,
             is_open,
+            is_locked: is_open && status.is_locked(),
             lag_ms: replicas.map(|replica| (replica.clone(), 0)).collect(),
             ..CacheReport::default()
         };

@@ -26,9 +26,9 @@ pub(super) enum BackupStep {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct BackupState {
-    backup: Option<FileBackup>,
+    pub(super) backup: Option<FileBackup>,
     /// The backups that the service no longer lists, and that the step `expire` removes from the repository.
-    expired: Vec<FileBackup>,
+    pub(super) expired: Vec<FileBackup>,
 }
 
 pub(super) struct BackupWorkflow;
@@ -124,15 +124,7 @@ pub(super) async fn take_backup(
         Outcome::Running => Ok(None),
         Outcome::Failed(cause) => Err(task::backup_failure(cluster, service, cause).await),
         Outcome::Succeeded(outcome) => {
-            let backup = outcome
-                .backup
-                .ok_or_else(|| rejected("the host has reported no backup"))?;
-            let reason = format!(
-                "backup {} has passed a test restore: {}",
-                backup.id, outcome.summary
-            );
-            operation.status.log("verified", reason, cluster.now());
-
+            let backup = task::verified_backup(cluster, operation, outcome)?;
             service.status.backups.push(backup);
             service.status.backup_failure = None;
             Ok(Some(service))

@@ -1,6 +1,7 @@
 //! The operations on services and on the members of applications.
 
 mod backup;
+mod cache;
 mod import;
 mod recover;
 mod replace;
@@ -13,6 +14,8 @@ pub(crate) fn register(extensions: &mut Extensions) {
     let workflows = &mut extensions.workflows;
     workflows.register::<backup::BackupWorkflow>();
     workflows.register::<restore::RestoreWorkflow>();
+    workflows.register::<cache::BackupCacheWorkflow>();
+    workflows.register::<cache::RestoreCacheWorkflow>();
     workflows.register::<import::ImportWorkflow>();
     workflows.register::<replace::ReplaceWorkflow>();
     workflows.register::<recover::RecoverWorkflow>();

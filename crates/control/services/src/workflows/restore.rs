@@ -26,7 +26,7 @@ use crate::members::CLOSED_STEPS;
 use crate::observation::{ObservedMember, observe};
 
 /// How often the reports are examined while the members close.
-const CLOSE_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const CLOSE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreStep {

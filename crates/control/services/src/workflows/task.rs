@@ -1,5 +1,6 @@
 //! Runs one of a member's data scripts for an operation, on the host of a member that can commit.
 
+use dujiang_api::bucket::FileBackup;
 use dujiang_api::member_set::DataScript;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
@@ -12,8 +13,8 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Lock, wait};
 use dujiang_databases::file_backups;
 use dujiang_hosts::tasks;
-use dujiang_types::AppId;
 use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{AppId, HostId};
 use jiff::SignedDuration;
 
 use crate::observation::{ObservedMember, observe};
@@ -114,18 +115,38 @@ pub(super) async fn poll_from(
         MemberAction::Import { .. } => None,
         _ => Some(file_backups::repository(cluster)?),
     };
-    let work = Work::Member(Box::new(MemberTask {
+    let request = MemberTask {
         application: id.clone(),
         uid: application.metadata.uid.clone(),
         source_uid,
+        is_cache: false,
         address,
         volume,
         repository,
         passwords: VersionedSecret::default(),
         action,
-    }));
+    };
+    poll_on(cluster, operation, host, request).await
+}
 
-    Ok(match tasks::poll_part(cluster, operation, &step.name, &step.name, host, work).await? {
+/// The name of the operation's current step, which also names the step's task.
+pub(super) fn current_step(operation: &Operation) -> ApiResult<String> {
+    let step = operation.status.step.as_ref();
+    step.map(|step| step.name.clone())
+        .ok_or_else(|| rejected("the operation is not running"))
+}
+
+/// Starts or polls `request` on `host`, as the task of the operation's current step.
+pub(super) async fn poll_on(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    host: &HostId,
+    request: MemberTask,
+) -> ApiResult<Outcome> {
+    let step = current_step(operation)?;
+    let work = Work::Member(Box::new(request));
+
+    Ok(match tasks::poll_part(cluster, operation, &step, &step, host, work).await? {
         TaskState::Succeeded(result) => Outcome::Succeeded(serde_json::from_value(result).map_err(ApiError::internal)?),
         TaskState::Failed(cause) => Outcome::Failed(cause),
         TaskState::Blocked(_) if tasks::is_lost(cluster, host) => Outcome::Failed(
@@ -133,6 +154,23 @@ pub(super) async fn poll_from(
         ),
         TaskState::Blocked(_) | TaskState::Running(_) => Outcome::Running,
     })
+}
+
+/// Returns the backup that a task has taken, and logs the result of its test restore.
+pub(super) fn verified_backup(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    outcome: MemberOutcome,
+) -> ApiResult<FileBackup> {
+    let backup = outcome
+        .backup
+        .ok_or_else(|| rejected("the host has reported no backup"))?;
+    let reason = format!(
+        "backup {} has passed a test restore: {}",
+        backup.id, outcome.summary
+    );
+    operation.status.log("verified", reason, cluster.now());
+    Ok(backup)
 }
 
 /// Whether a member can commit. A member that is locked against applications counts, so that a restore can be repeated.

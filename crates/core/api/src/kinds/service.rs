@@ -183,6 +183,11 @@ fn validate_against_class(
     ] {
         errors.range(field, value.unwrap_or(min), min.into()..=LIMIT_MAX);
     }
+    errors.require(
+        old.is_some() || !class.single_member || spec.data_centers.len() <= 1,
+        "spec.data_centers",
+        "the class does not replicate; name one data center, or use another class",
+    );
     if let Some(volume_mib) = spec.volume_mib {
         let min = class.members.volume_mib.into();
         errors.range("spec.volume_mib", volume_mib, min..=4 * LIMIT_MAX);

@@ -2,6 +2,7 @@
 //!
 //! The task watches the assignment itself, because fencing must not wait for the agent's main loop.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
+use crate::cache_backup::CacheAccess;
 use crate::shared::Shared;
 use crate::task::TaskContext;
 
@@ -108,6 +110,11 @@ impl DriverContext {
             resources: context.resources.clone(),
             report_now: Arc::clone(&context.report_now),
         }
+    }
+
+    /// Tells the agent's tasks how to reach the servers of the durable caches.
+    pub(super) fn publish_access(&self, access: BTreeMap<AppId, CacheAccess>) {
+        *lock(&self.shared.cache_access) = access;
     }
 
     /// Whether the application's cache server has answered the driver's last request.

@@ -18,7 +18,7 @@ use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::workload::CacheSpec;
 use dujiang_pki::{ApplicationKey, Bundle, Identity};
-use dujiang_redis::{IDENTITY_FILE, Server, VolatileCache, durable_config, executable};
+use dujiang_redis::{DATA_DIR, IDENTITY_FILE, VolatileCache, durable_config, executable};
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
 use dujiang_service::sandbox::{self, Budget, Limits, Mount, NetworkMode};
@@ -32,13 +32,13 @@ use super::dependencies::cache_process;
 use super::processes::{UID_BASE, create_group_dir, remove_others, update_file};
 use super::workloads::HostCredentials;
 use super::{HostView, sandboxed};
+use crate::cache_backup::CacheAccess;
 use crate::supervised::{DesiredProcess, ProcessSet};
 
 /// The name of the directory that has a subdirectory for each running cache server, with the files that are not needed
 /// after the server stops.
 const SCRATCH_DIR: &str = "caches";
 const CONFIG_FILE: &str = "server.conf";
-const DATA_DIR: &str = "data";
 /// The directory, beside [`DATA_DIR`], with the last data that the server could not load.
 const DAMAGED_DIR: &str = "damaged";
 /// After this many starts without an answer, a durable cache's server counts as unable to load its data.
@@ -121,6 +121,9 @@ impl Caches {
         }
         self.good_starts
             .retain(|id, _| self.drivers.contains_key(id));
+        let durable = servers.iter().filter(|server| server.spec.durable);
+        let access = durable.map(|server| (server.id.clone(), server.access(view)));
+        self.context.publish_access(access.collect());
 
         remove_others(
             &view.options.dir().join(SCRATCH_DIR),
@@ -227,14 +230,8 @@ impl Caches {
         discarded_at: Option<Timestamp>,
     ) {
         let id = &cache.id;
-        match Identity::from_file(&view.options.application_identity_file(id)) {
-            Ok(identity) => {
-                let server = Server::new(
-                    view.options.host.clone(),
-                    cache.address,
-                    identity,
-                    cache.local_key.clone(),
-                );
+        match cache.access(view).server() {
+            Ok(server) => {
                 let driver = CacheDriver::start(
                     self.context.clone(),
                     id.clone(),
@@ -338,6 +335,34 @@ impl LocalCache {
         UID_BASE + u32::from(self.address.port())
     }
 
+    fn limits(&self) -> Limits {
+        Limits {
+            memory_mib: Some(2 * self.spec.memory_mib + OVERHEAD_MIB),
+            ..Limits::default()
+        }
+    }
+
+    fn access(&self, view: &HostView<'_>) -> CacheAccess {
+        CacheAccess {
+            host: view.options.host.clone(),
+            address: self.address,
+            identity_file: view.options.application_identity_file(&self.id),
+            key: self.local_key.clone(),
+            dir: self.dir.clone(),
+            sandbox: sandbox::Spec {
+                uid: self.uid(),
+                dir: self.sandbox_dir.with_extension("scratch"),
+                limits: Limits {
+                    is_background: true,
+                    ..self.limits()
+                },
+                budget: Some(self.budget.clone()),
+                is_required: sandboxed::is_required(view),
+                ..sandbox::Spec::default()
+            },
+        }
+    }
+
     /// Whether a volatile cache's server must reload its credentials, because its configuration or certificate file is
     /// about to change in a way that does not restart the server. Always false for a durable cache.
     fn needs_reload(&self) -> bool {
@@ -436,10 +461,7 @@ impl LocalCache {
                 Mount::writable(data.clone()),
             ],
             workdir: data,
-            limits: Limits {
-                memory_mib: Some(2 * self.spec.memory_mib + OVERHEAD_MIB),
-                ..Limits::default()
-            },
+            limits: self.limits(),
             network: NetworkMode::Host,
             is_required: sandboxed::is_required(view),
             ..sandbox::Spec::default()

@@ -1,5 +1,6 @@
 //! `dujiang app`: creates, deploys, runs and scales applications.
 
+mod cache;
 mod deploy;
 mod deployment;
 mod drill;
@@ -90,6 +91,7 @@ enum Command {
         options: StartOptions,
     },
     Restore(restore::RestoreArgs),
+    Cache(cache::CacheArgs),
     Masking(masking::MaskingArgs),
     Drill(drill::DrillArgs),
     /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
@@ -183,6 +185,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Drill(args) => drill::run(args, context),
         Command::Restore(args) => restore::run(args, context),
+        Command::Cache(args) => cache::run(args, context),
         Command::Masking(args) => masking::run(args, context),
         Command::Run { dir } => {
             let project = project::read(dir)?;

@@ -14,6 +14,7 @@ use dujiang_api::service::{
 use dujiang_artifact::sha256_of_file;
 use dujiang_types::{AppId, DcId, Failure};
 
+pub(super) use self::view::print_backups;
 use crate::context::Context;
 use crate::dumps;
 use crate::operations::{self, FollowOptions, StartOptions};

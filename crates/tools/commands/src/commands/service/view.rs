@@ -1,6 +1,7 @@
 //! `dujiang service status` and `backups`: tables of a service's conditions, members and backups.
 
 use dujiang_api::ConditionStatus;
+use dujiang_api::bucket::FileBackup;
 use dujiang_api::service::{Service, ServiceMemberState, ServiceSpec};
 use dujiang_types::{AppId, Failure};
 
@@ -68,12 +69,21 @@ pub(super) fn status(args: &ViewArgs, context: &Context) -> Result<(), Failure> 
 
 pub(super) fn backups(args: &ViewArgs, context: &Context) -> Result<(), Failure> {
     let status = fetch(args, context)?.status;
-    if args.output == Format::Json {
-        return output::json(&status.backups);
+    print_backups(status.backups, status.backup_failure, args.output)
+}
+
+/// Prints a list of backups, and the cause if the last backup has failed.
+pub(crate) fn print_backups(
+    backups: Vec<FileBackup>,
+    failure: Option<String>,
+    output: Format,
+) -> Result<(), Failure> {
+    if output == Format::Json {
+        return output::json(&backups);
     }
 
     let mut table = Table::new(&["BACKUP", "TIME", "SIZE", "NOTE"]);
-    for backup in status.backups {
+    for backup in backups {
         let note = backup.replaced_at.map_or("", |_| "taken before a restore");
         let time = format!("{:.0}", backup.time);
         table.row(
@@ -88,7 +98,7 @@ pub(super) fn backups(args: &ViewArgs, context: &Context) -> Result<(), Failure>
     }
     table.print()?;
 
-    match status.backup_failure {
+    match failure {
         Some(cause) => output::line(format_args!(
             "the last backup or test restore has failed: {cause}"
         )),
