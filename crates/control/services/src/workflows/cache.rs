@@ -242,6 +242,7 @@ async fn poll(
     let request = MemberTask {
         application: AppId::new(cache.id()).map_err(ApiError::internal)?,
         uid: cache.spec.application_uid.clone(),
+        source_uid: None,
         is_cache: true,
         address: server.address,
         volume: 0,
