@@ -131,7 +131,7 @@ class Election:
         if len(voters) < 2:
             return self.wait("No other member with data is reachable; start one, or accept a loss with a recovery.")
 
-        best = max(voters, key=lambda index: (voters[index]["term"], voters[index]["seqno"], "damaged" not in voters[index], -index))
+        best = max(voters, key=lambda index: (voters[index]["term"], voters[index]["seqno"], not voters[index].get("damaged"), -index))
         holder = voters[best].get("holder")
         if holder is not None and holder not in voters:
             return self.wait(
@@ -140,7 +140,7 @@ class Election:
             )
 
         # An intact writer has every acknowledged commit.
-        intact = [index for index in voters if "damaged" not in voters[index] and voters[index]["term"] == voters[best]["term"]]
+        intact = [index for index in voters if not voters[index].get("damaged") and voters[index]["term"] == voters[best]["term"]]
         if best not in intact and holder in intact and voters[holder].get("holder") == holder:
             best = holder
 
