@@ -1,12 +1,15 @@
-"""Gives each of the CLI's readers ten times the input, and fails if that costs more than about ten times the CPU time or memory."""
+"""Gives each reader of files ten times the input, and fails if that costs more than about ten times the CPU time or memory."""
 
 import argparse
+import json
 import os
 import statistics
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 
 from . import ROOT
@@ -15,20 +18,32 @@ FACTOR = 10
 # A larger input fits the CPU's caches less well. A quadratic reader would have a ratio near 100.
 RATIO_MAX = 15
 ENCODED_RECORDS = 200
+RULE_RECORDS = 200
 
 CUSTOMER = "01 R. 05 CUSTOMER PIC X(9). 05 NAME PIC X(22). 05 CARD PIC X(19). 05 STATE PIC XX. 05 BALANCE PIC S9(7)V99."
 MAPPING = """
 datasets: { DATA: { copybook: a.cpy, code_page: 37 } }
 lookups:
   name: { dataset: DATA, key: "${CARD}", value: "${NAME}" }
+control_totals:
+  balances: { items: [DATA.BALANCE], fields: [customer.balance] }
 records:
-  - { type: customer, dataset: DATA, when: { "${STATE}": "01" }, fields: { customer: "${CUSTOMER}", name: "${CARD|lookup:name}" } }
+  - { type: customer, dataset: DATA, when: { "${STATE}": "01" }, fields: { customer: "${CUSTOMER}", name: "${CARD|lookup:name}", balance: "${BALANCE}" } }
+"""
+PROJECT = "name: shop\ncommand: ./shop\nowner: retail\nprobe: /health\ncpu_millis: 100\nmemory_mib: 128\n"
+READ_MYSQLDUMP = f"""
+import sys
+sys.path.insert(0, {str(ROOT / "services/mariadb")!r})
+import dump_reader
+with open("a.sql", "rb") as file:
+    for statement in dump_reader.Dump(file).statements():
+        dump_reader.count_rows(statement)
 """
 
 
 @dataclass(frozen=True)
 class Reader:
-    # The arguments of `dujiang`.
+    # The arguments of `dujiang`, or of Python if the first is a Python file.
     command: str
     # What the size of the input counts.
     unit: str
@@ -36,6 +51,8 @@ class Reader:
     size: int
     # Writes an input of the given size into a directory.
     write: Callable[[Path, int], None]
+    # For an input that the reader reads to its end and then refuses: a part of the message.
+    refusal: str | None = None
 
 
 @dataclass(frozen=True)
@@ -73,6 +90,12 @@ def extract(directory: Path, records: int) -> None:
         file.writelines(f"{number:09}{'WANG FANG':22}621033{number:013}0100001205{{".encode("cp037") for number in range(records))
 
 
+def rules(directory: Path, count: int) -> None:
+    extract(directory, RULE_RECORDS)
+    rule = '  - {{ type: t{0}, dataset: DATA, fields: {{ customer: "${{CUSTOMER}}", balance: "${{BALANCE}}" }} }}'
+    write_lines(directory / "mapping.yaml", chain([MAPPING], map(rule.format, range(count))))
+
+
 def manifest(directory: Path, tenants: int) -> None:
     example = (ROOT / "examples/two-regions.yaml").read_text()
     tenant = "---\nkind: Tenant\nmetadata: {{ name: t{0} }}\nspec: {{ display: 信用社 {0} }}"
@@ -80,12 +103,51 @@ def manifest(directory: Path, tenants: int) -> None:
 
 
 def project(directory: Path, migrations: int) -> None:
-    (directory / "dujiang.yaml").write_text("name: shop\ncommand: ./shop\nowner: retail\nprobe: /health\ncpu_millis: 100\nmemory_mib: 128\n")
+    (directory / "dujiang.yaml").write_text(PROJECT)
     (directory / "migrations").mkdir()
     for number in range(1, migrations + 1):
         (directory / f"migrations/{number:04}_table.sql").write_text(f"CREATE TABLE t{number} (id bigint PRIMARY KEY, amount numeric NOT NULL);\n")
 
 
+def statements(directory: Path, count: int) -> None:
+    (directory / "db/migration").mkdir(parents=True)
+    write_lines(directory / "db/migration/V1__a.sql", (f"CREATE TABLE t{number} (id bigint PRIMARY KEY, amount numeric);" for number in range(count)))
+
+
+def faulty_resources(directory: Path, count: int) -> None:
+    write_lines(directory / "a.yaml", (f"- kind: Config\n  metadata: {{ name: c{number} }}\n  spec: {{ values: {{ password: x }} }}" for number in range(count)))
+
+
+def properties(directory: Path, count: int) -> None:
+    write_lines(directory / "application.yml", (f"shop.item{number}.{'url' if number % 10 else 'token'}: ${{VALUE{number}}}" for number in range(count)))
+
+
+def openapi(directory: Path, paths: int) -> None:
+    path = "  /v1/things{0}: {{ get: {{ responses: {{ '200': {{ description: A thing }} }} }} }}"
+    write_lines(directory / "openapi.yaml", chain(["openapi: 3.1.0\npaths:"], map(path.format, range(paths))))
+
+
+def libraries(directory: Path, count: int) -> None:
+    dependency = "<dependency><groupId>g</groupId><artifactId>a{0}</artifactId></dependency>"
+    write_lines(directory / "pom.xml", chain(["<project><dependencies>"], map(dependency.format, range(count)), ["</dependencies></project>"]))
+    components = [{"purl": f"pkg:maven/g/a{number}@1.0", "licenses": [{"expression": "MIT"}]} for number in range(count)]
+    (directory / "bom.cdx.json").write_text(json.dumps({"bomFormat": "CycloneDX", "components": components}))
+
+
+def postgresql_dump(directory: Path, rows: int) -> None:
+    """The dump lacks its last comment, so that the command stops before it needs a platform."""
+    copied = (f"{number}\t王芳\t120.50" for number in range(rows))
+    inserted = (f"INSERT INTO t VALUES ({number}, '王芳', 120.50);" for number in range(rows // 100))
+    write_lines(directory / "a.sql", chain(["-- PostgreSQL database dump", "COPY t (a, b, c) FROM stdin;"], copied, ["\\."], inserted))
+
+
+def mysql_dump(directory: Path, rows: int) -> None:
+    (directory / "read.py").write_text(READ_MYSQLDUMP)
+    values = (f"({number},'王芳',120.50)," for number in range(rows))
+    write_lines(directory / "a.sql", chain(["-- MySQL dump 10.13", "INSERT INTO `t` VALUES"], values, ["(0,'',0);", "-- Dump completed"]))
+
+
+STANDARDS = "standards check --zone dev-test ."
 DECODE = "mainframe decode --copybook a.cpy --code-page 37 DATA"
 ENCODE = "mainframe encode --copybook a.cpy --code-page 1388 a.jsonl --out DATA"
 READERS = {
@@ -95,18 +157,28 @@ READERS = {
     "decode-json": Reader(DECODE, "records", 100_000, extract),
     "decode-csv": Reader(f"{DECODE} -o csv", "records", 100_000, extract),
     "mapping": Reader("mainframe check --mapping mapping.yaml .", "records", 20_000, extract),
+    "mapping-rules": Reader("mainframe check --mapping mapping.yaml .", f"rules for {RULE_RECORDS} records", 99, rules),
     "manifest": Reader("manifest check a.yaml", "tenants", 900, manifest),
-    "standards": Reader("standards check --zone dev-test .", "migrations", 90, project),
+    "migrations": Reader(STANDARDS, "files", 90, project),
+    "migration": Reader(STANDARDS, "statements", 300, statements),
+    "resources": Reader(STANDARDS, "resources with a finding", 900, faulty_resources, "[no-secrets-in-configuration]"),
+    "spring": Reader(STANDARDS, "properties", 2_000, properties),
+    "openapi": Reader(STANDARDS, "paths", 300, openapi, "[api-authentication]"),
+    "libraries": Reader(STANDARDS, "libraries in a POM and an SBOM", 500, libraries),
+    "pg-dump": Reader("db import shop --file a.sql", "rows", 500_000, postgresql_dump, "the dump is truncated"),
+    "mysqldump": Reader("read.py", "rows in one statement", 50_000, mysql_dump),
 }
 
 
-def run(command: list[str], directory: Path) -> Cost:
+def run(command: list[str], directory: Path, refusal: str | None) -> Cost:
     with tempfile.TemporaryFile("w+") as errors:
-        process = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=errors)
+        process = subprocess.Popen(command, cwd=directory, stdout=errors if refusal else subprocess.DEVNULL, stderr=errors)
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
         # A refusal is quick, and must not pass for a fast reader.
-        if process.returncode != 0:
+        errors.seek(0)
+        is_expected = process.returncode == 1 and any(refusal in line for line in errors) if refusal else process.returncode == 0
+        if not is_expected:
             errors.seek(0)
             raise SystemExit(f"{' '.join(command)} exited with {process.returncode}\n{errors.read(2_000)}")
     return Cost(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
@@ -115,7 +187,8 @@ def run(command: list[str], directory: Path) -> Cost:
 def measure(program: Path, reader: Reader, size: int, samples: int) -> Cost:
     with tempfile.TemporaryDirectory(prefix="bench-") as directory:
         reader.write(Path(directory), size)
-        costs = [run([str(program), *reader.command.split()], Path(directory)) for _ in range(samples)]
+        start = [sys.executable, "-B"] if reader.command.endswith(".py") else [str(program)]
+        costs = [run([*start, *reader.command.split()], Path(directory), reader.refusal) for _ in range(samples)]
     return Cost(statistics.median(cost.cpu_s for cost in costs), statistics.median(cost.memory_mib for cost in costs))
 
 
