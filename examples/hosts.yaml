@@ -105,6 +105,7 @@ spec:
   # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
   hooks:
     reconcile:
+      precheck: public.precheck_restore
       export: public.export_restore_facts
       apply: public.reconcile_restore
       check: public.check_restore

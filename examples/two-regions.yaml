@@ -93,6 +93,7 @@ spec:
       WHERE to_regclass('public.wrong_balances') IS NOT NULL
     split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
     reconcile:
+      precheck: public.precheck_restore
       export: public.export_restore_facts
       apply: public.reconcile_restore
       check: public.check_restore

@@ -165,6 +165,7 @@ impl Fleet {
         AgentReport {
             dc: dc.clone(),
             unassigned_units: Vec::new(),
+            clock: None,
             disk_weights_not_enforced: None,
             member: None,
             session: format!("session-{}", self.session),

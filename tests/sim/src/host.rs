@@ -238,6 +238,7 @@ impl World {
             singletons: BTreeMap::new(),
             dc: dc_name,
             unassigned_units: Vec::new(),
+            clock: None,
             disk_weights_not_enforced: None,
             member: None,
             session: agent.session.to_string(),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use dujiang_types::keys::{HostPublicKey, KeyReport};
 use dujiang_types::{AppId, DcId, Epoch, Revision, Secret, UnitId};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -51,6 +52,10 @@ pub struct AgentReport {
     /// The host's CPU load and disk space; `None` if they cannot be read.
     #[serde(default)]
     pub host: Option<HostStats>,
+    /// The host's wall clock when the agent made the report. Billing follows the clocks of the majority of hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub clock: Option<Timestamp>,
     /// Why the kernel does not divide the disk among the host's databases. Absent if it does, or if no tenant has a replica here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_weights_not_enforced: Option<String>,

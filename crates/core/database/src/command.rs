@@ -15,7 +15,7 @@ use crate::import::ImportCommand;
 use crate::lineage::BackupSource;
 use crate::masking::Masking;
 pub use crate::publisher::Publisher;
-use crate::reconciliation::{Peer, Reconciliation};
+use crate::reconciliation::{Peer, Precheck, Reconciliation};
 use crate::series::RecoveryTarget;
 
 /// A command for the agent of a replica. If an agent's restart interrupts a command, the command starts over, so every
@@ -136,6 +136,8 @@ pub enum Command {
         /// The only table whose indexes are rebuilt.
         table: Option<String>,
     },
+    /// Runs the application's `precheck` hook on the primary. Returns the reason for a refusal, or null.
+    PrecheckRestore(Box<Precheck>),
     /// Reconciles a copy with the application's other databases. Returns the `ReconciliationReport`.
     Reconcile(Box<Reconciliation>),
     /// Runs the application's checks on a copy, once all copies are reconciled.

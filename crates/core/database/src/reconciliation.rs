@@ -40,6 +40,22 @@ impl Reconciliation {
     }
 }
 
+/// A question to a serving database, before a restore closes the application: whether the application would refuse the
+/// restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Precheck {
+    /// The last time at which the histories of the copies and of the serving databases would agree.
+    pub to: Timestamp,
+    /// The slots of all units that would be restored.
+    pub slots: Vec<SlotRange>,
+    /// The slots of all units that would keep their data.
+    pub live_slots: Vec<SlotRange>,
+    /// The slots of the database that is asked.
+    pub own_slots: Vec<SlotRange>,
+    /// Whether the database that is asked would be replaced, or would stay in service.
+    pub role: PeerRole,
+}
+
 /// Why a database is reconciled: for example, because a restored copy will replace its unit's database, serve as a
 /// clone, or only be tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

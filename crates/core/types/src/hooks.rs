@@ -69,6 +69,10 @@ pub struct SplitHooks {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReconcileHooks {
+    /// `(request jsonb) RETURNS void`. It runs read-only on the serving databases in a dry run, and before a restore
+    /// closes them. `RAISE EXCEPTION` refuses the restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub precheck: Option<String>,
     /// `(request jsonb) RETURNS TABLE (kind text, key text, body jsonb)`. It runs read-only in each other database, and
     /// returns the facts that the restored unit needs.
     pub export: String,
@@ -119,7 +123,11 @@ impl HooksSpec {
                 ("reconcile", "unresolved", &hooks.unresolved),
             ]
         });
-        for (group, field, name) in split.chain(reconcile) {
+        let precheck = self
+            .reconcile
+            .iter()
+            .filter_map(|hooks| Some(("reconcile", "precheck", hooks.precheck.as_ref()?)));
+        for (group, field, name) in split.chain(reconcile).chain(precheck) {
             if name.is_empty()
                 || !name
                     .bytes()
@@ -194,6 +202,10 @@ mod tests {
         assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
         let injection = r#"{"reconcile": {"export": "a", "apply": "b(); --", "check": "c", "unresolved": "d"}}"#;
         assert!(errors(injection).starts_with("reconcile.apply:"));
+        assert!(
+            errors(&injection.replace(r#""apply""#, r#""apply": "b", "precheck""#))
+                .starts_with("reconcile.precheck:")
+        );
         assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));
         assert!(errors(r#"{"token": {"claims": {"aud": "other"}}}"#).starts_with("token.claims:"));
     }

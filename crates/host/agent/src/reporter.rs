@@ -251,6 +251,7 @@ impl Reporter {
                     .map(Arc::as_ref),
             ),
             host: *lock(&self.shared.host_stats),
+            clock: Some(jiff::Timestamp::now()),
             disk_weights_not_enforced: lock(&self.shared.disk_weights_not_enforced).clone(),
             versions: self.shared.versions.clone(),
         };

@@ -156,6 +156,14 @@ impl Replica<'_> {
                 require(error.is_none(), error.unwrap_or_default())?;
                 return Ok(json!(self.database().schema));
             }
+            Command::PrecheckRestore(precheck) => {
+                let refusal = self.world.restore_refusal.as_ref();
+                return Ok(json!(
+                    refusal
+                        .filter(|(role, _)| *role == precheck.role)
+                        .map(|(_, reason)| reason)
+                ));
+            }
             Command::ListMaskableTables => return Ok(json!(maskable_tables())),
             Command::Restore { .. }
             | Command::RestoreMasked { .. }

@@ -294,6 +294,7 @@ impl HostState {
         Some(AgentReport {
             dc: self.options.dc.clone(),
             unassigned_units: Vec::new(),
+            clock: None,
             disk_weights_not_enforced: None,
             member: None,
             session: self.session.clone(),

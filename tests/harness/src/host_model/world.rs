@@ -15,6 +15,7 @@ use dujiang_api::unit::Unit;
 use dujiang_assignment::Work;
 use dujiang_client::tasks::TaskError;
 use dujiang_database::fence::FenceState;
+use dujiang_database::reconciliation::PeerRole;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
 use dujiang_database::series::{BackupSet, WalGap};
@@ -97,6 +98,8 @@ pub struct WorldState {
     pub is_disk_full: bool,
     /// The error with which every request for a database's schema fails.
     pub schema_error: Option<String>,
+    /// The reason with which the `precheck` hook refuses a restore, in the databases that have this role.
+    pub restore_refusal: Option<(PeerRole, String)>,
     /// The IDs of the backups of buckets, volumes and services that restic fails to read.
     pub damaged_file_backups: BTreeSet<String>,
     /// The health that the members in a data center report, instead of the health that follows from the running hosts.

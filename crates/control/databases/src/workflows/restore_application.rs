@@ -212,9 +212,12 @@ impl Workflow for RestoreApplicationWorkflow {
         request.check_masking(cluster).await?;
         Box::pin(request.check_repositories(cluster)).await?;
 
-        // The application's hooks need the restored copies, and a dry run creates no copy.
+        let mut notes = request.precheck(cluster).await?;
+
+        // The application's other hooks need the restored copies, and a dry run creates no copy.
         let note = "a dry run does not run the application's reconciliation and check, which can still refuse the restore";
-        Ok(vec![note.to_owned()])
+        notes.push(note.to_owned());
+        Ok(notes)
     }
 
     async fn run(
@@ -256,6 +259,7 @@ impl Workflow for RestoreApplicationWorkflow {
         if step == RestoreStep::Plan {
             let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
             request.check_masking(&ctx.cluster).await?;
+            request.precheck(&ctx.cluster).await?;
             let copy = derived_name("restore", operation.id());
             return Box::pin(request.plan(ctx, operation, copy, state)).await;
         }
@@ -273,7 +277,10 @@ impl Workflow for RestoreApplicationWorkflow {
             RestoreStep::Plan | RestoreStep::Restore => Box::pin(attempt.restore()).await,
             RestoreStep::Open => Box::pin(attempt.open()).await,
             RestoreStep::Prepare => Box::pin(attempt.prepare(params.keep_schema)).await,
-            RestoreStep::Close => attempt.close(),
+            RestoreStep::Close => {
+                Box::pin(attempt.precheck()).await?;
+                attempt.close()
+            }
             RestoreStep::Seal => Box::pin(attempt.seal()).await,
             RestoreStep::Archive => Box::pin(attempt.archive()).await,
             RestoreStep::Reconcile => Box::pin(attempt.reconcile()).await,

@@ -101,6 +101,13 @@ impl Maintenance {
                     server.prepare(&migrations, &unit.spec.slots, hooks.as_ref(), is_new);
                 json!(Box::pin(prepared).await?)
             }
+            Command::PrecheckRestore(request) => {
+                let hooks = self.hooks()?;
+                json!(
+                    Box::pin(ReplicaReconciler::new(&self.replica).precheck(&request, &hooks))
+                        .await?
+                )
+            }
             Command::Reconcile(request) => {
                 let server = Box::pin(self.open_writable(&request.copy)).await?;
                 let hooks = self.hooks()?;

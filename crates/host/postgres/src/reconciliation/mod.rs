@@ -18,7 +18,7 @@ mod promotion;
 mod reconciler;
 mod sessions;
 
-pub use reconciler::Reconciler;
+pub use reconciler::{Reconciler, precheck};
 
 use crate::replica::Replica;
 

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use dujiang_database::reconciliation::{
-    Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
+    Peer, PeerRole, Precheck, Purpose, Reconciliation, ReconciliationReport,
 };
 use dujiang_types::hooks::ReconcileHooks;
 use dujiang_types::ids::multirange;
@@ -11,6 +11,7 @@ use dujiang_types::scope::name_of;
 use futures_util::SinkExt as _;
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::PostgresError;
@@ -29,6 +30,7 @@ const KEY_CHARS_MAX: usize = 600;
 /// report small enough for an operation's record.
 const REPORT_ROWS_MAX: usize = 64;
 const REPORT_NAME_CHARS_MAX: usize = 128;
+const REFUSAL_CHARS_MAX: usize = 500;
 
 const CREATE_FACTS: &str = "
     DROP TABLE IF EXISTS pg_temp.restore_facts;
@@ -42,6 +44,7 @@ const REQUEST: &str = "current_setting('dujiang.restore')::jsonb";
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Stage {
+    Precheck,
     Apply,
     Check,
 }
@@ -61,6 +64,75 @@ struct Request<'a> {
     role: PeerRole,
     is_complete: bool,
     has_hooks: bool,
+}
+
+impl Request<'_> {
+    /// Switches `session` to the application's `role`, and stores this request in the setting `dujiang.restore`.
+    async fn enter(
+        &self,
+        session: &Client,
+        role: &str,
+        is_read_only: bool,
+    ) -> Result<(), PostgresError> {
+        let request =
+            serde_json::to_string(self).map_err(|error| PostgresError::State(error.to_string()))?;
+
+        // A policy that would hide rows raises an error, so that no check passes on what it has not seen.
+        let sql = format!(
+            "SET ROLE {}; SET search_path = public; SET client_min_messages = error; SET idle_in_transaction_session_timeout = 0;
+             SET work_mem = '32MB'; SET temp_buffers = '64MB'; SET row_security = off;
+             SET default_transaction_read_only = {is_read_only}; SET dujiang.restore = {}",
+            identifier(role),
+                        literal(&request)
+        );
+        run(session, "configure the session", &sql).await.map(drop)
+    }
+}
+
+/// Runs the application's `precheck` hook as `role`, in a session on a serving database. Returns the message with which
+/// the hook refuses the restore. The session must not be a superuser's, or be reused afterwards.
+///
+/// # Errors
+/// If the hook fails in another way than by `RAISE EXCEPTION`.
+pub async fn precheck(
+    session: &Client,
+    role: &str,
+    hook: &str,
+    precheck: &Precheck,
+) -> Result<Option<String>, PostgresError> {
+    let request = Request {
+        application: name_of(role),
+        operation: "",
+        stage: Stage::Precheck,
+        purpose: Purpose::InPlace,
+        to: precheck.to,
+        since: precheck
+            .to
+            .checked_sub(OVERLAP)
+            .unwrap_or(Timestamp::UNIX_EPOCH),
+        slots: multirange(&precheck.slots),
+        live_slots: multirange(&precheck.live_slots),
+        own_slots: multirange(&precheck.own_slots),
+        role: precheck.role,
+        is_complete: true,
+        has_hooks: true,
+    };
+    request.enter(session, role, true).await?;
+
+    let call = format!("SELECT count(*) FROM {hook}({REQUEST})");
+    let Err(source) = session.batch_execute(&call).await else {
+        return Ok(None);
+    };
+
+    match source.as_db_error() {
+        Some(error) if *error.code() == SqlState::RAISE_EXCEPTION => Ok(Some(
+            error.message().chars().take(REFUSAL_CHARS_MAX).collect(),
+        )),
+        _ => Err(PostgresError::Sql {
+            operation: "run the application's precheck hook",
+            source,
+        }),
+    }
 }
 
 /// Runs the SQL that reconciles or checks one copy. Call [`Self::begin`], then a load for each peer, and then
@@ -223,19 +295,8 @@ impl Reconciler<'_> {
             is_complete: reconciliation.is_complete(),
             has_hooks: self.hooks.is_some(),
         };
-        let request = serde_json::to_string(&request)
-            .map_err(|error| PostgresError::State(error.to_string()))?;
 
-        // A policy that would hide rows raises an error, so that no check passes on what it has not seen.
-        let sql = format!(
-            "SET ROLE {}; SET search_path = public; SET client_min_messages = error; SET idle_in_transaction_session_timeout = 0;
-             SET work_mem = '32MB'; SET temp_buffers = '64MB'; SET row_security = off;
-             SET default_transaction_read_only = {}; SET dujiang.restore = {}",
-            identifier(self.role),
-            peer.is_some(),
-            literal(&request)
-        );
-        run(session, "configure the session", &sql).await.map(drop)
+        request.enter(session, self.role, peer.is_some()).await
     }
 
     /// An upper bound of how far a peer's clock is behind the clock of the copy's host; zero if the peer is not behind.

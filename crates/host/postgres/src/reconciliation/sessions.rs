@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_database::reconciliation::{Reconciliation, ReconciliationReport};
+use dujiang_database::reconciliation::{Precheck, Reconciliation, ReconciliationReport};
 use dujiang_types::hooks::{HooksSpec, ReconcileHooks};
 use tokio::time::timeout;
 
 use super::ReplicaReconciler;
-use super::reconciler::Reconciler;
+use super::reconciler::{Reconciler, precheck};
 use crate::error::PostgresError;
 use crate::logical::LogicalReplication;
 use crate::sql::{STATEMENT_TIMEOUT, Session, field};
@@ -17,6 +17,30 @@ use crate::sql::{STATEMENT_TIMEOUT, Session, field};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 impl<'a> ReplicaReconciler<'a> {
+    /// Asks the application's `precheck` hook on this serving database about a restore. Returns the reason for a refusal.
+    pub async fn precheck(
+        self,
+        request: &Precheck,
+        hooks: &HooksSpec,
+    ) -> Result<Option<String>, PostgresError> {
+        let Some(hook) = hooks
+            .reconcile
+            .as_ref()
+            .and_then(|hooks| hooks.precheck.as_ref())
+        else {
+            return Ok(None);
+        };
+
+        let session = self.replica.maintenance_session().await?;
+        let role = self.replica.settings.application.as_str();
+        timeout(
+            STATEMENT_TIMEOUT,
+            precheck(session.client(), role, hook, request),
+        )
+        .await
+        .map_err(|_| PostgresError::Timeout("run the application's precheck hook"))?
+    }
+
     /// Makes this restored, writable copy agree with what the application's other databases have recorded since the
     /// restored time, and returns a report. A repeated call applies no fact twice.
     ///

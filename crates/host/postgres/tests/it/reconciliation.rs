@@ -82,6 +82,7 @@ fn replacing(node: &Node) -> Reconciliation {
 fn hooks(export: &str, apply: &str) -> HooksSpec {
     HooksSpec {
         reconcile: Some(ReconcileHooks {
+            precheck: Some("precheck".to_owned()),
             export: export.to_owned(),
             apply: apply.to_owned(),
             check: "violations".to_owned(),

@@ -234,6 +234,7 @@ impl World {
 
 fn hooks() -> ReconcileHooks {
     ReconcileHooks {
+        precheck: Some("public.precheck_restore".to_owned()),
         export: "public.export_restore_facts".to_owned(),
         apply: "public.reconcile_restore".to_owned(),
         check: "public.check_restore".to_owned(),

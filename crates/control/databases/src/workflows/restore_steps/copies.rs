@@ -20,8 +20,10 @@ use dujiang_types::validation::join;
 use dujiang_types::{DcId, Secret, UnitId};
 use dujiang_workflow::Progress;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 
 use super::attempt::{Attempt, Job, decode};
+use super::precheck::Proposal;
 use super::state::RestoreState;
 use crate::agents;
 use crate::applied::{self, Checksums};
@@ -256,13 +258,9 @@ impl Attempt<'_> {
         Some(host.spec.socket(placement.port))
     }
 
-    fn reconciliation_jobs(
-        &self,
-        command: fn(Box<Reconciliation>) -> Command,
-    ) -> ApiResult<Vec<Job>> {
+    /// The last time at which the histories of the restored copies and of all other databases agree.
+    fn agreed_until(&self) -> Timestamp {
         let restore = &self.restore;
-        let all_peers = self.peers()?;
-
         let mut to = restore.recovered_until();
         if restore.purpose == Purpose::InPlace
             && let Some(time) = restore.time
@@ -270,6 +268,41 @@ impl Attempt<'_> {
             let known = lineage::of(&self.ctx.cluster.unguarded_snapshot(), &restore.application);
             to = to.min(common_until(&known, time));
         }
+
+        to
+    }
+
+    /// Fails if the application's `precheck` hook refuses the restore. Hours may have passed since the plan, and only the
+    /// copies tell the exact restored time.
+    pub(crate) async fn precheck(&mut self) -> ApiResult<()> {
+        let restore = &self.restore;
+        if restore.closed_at.is_some() {
+            return Ok(());
+        }
+
+        let proposal = Proposal {
+            application: &restore.application,
+            to: self.agreed_until(),
+            restored: restore.units.keys().collect(),
+            live: &restore.live,
+            reads_replaced: restore.reads_replaced,
+        };
+        let notes = Box::pin(proposal.check(&self.ctx.cluster)).await?;
+        for note in notes {
+            self.log("warning", note);
+        }
+
+        Ok(())
+    }
+
+    fn reconciliation_jobs(
+        &self,
+        command: fn(Box<Reconciliation>) -> Command,
+    ) -> ApiResult<Vec<Job>> {
+        let restore = &self.restore;
+        let all_peers = self.peers()?;
+
+        let to = self.agreed_until();
 
         let mut jobs = Vec::new();
         for (id, restored) in &restore.units {

@@ -8,6 +8,7 @@ mod copies;
 mod fencing;
 mod integrity;
 mod planning;
+mod precheck;
 mod state;
 mod switching;
 

@@ -13,6 +13,7 @@ use dujiang_control_core::operations::Context;
 use dujiang_database::command::Command;
 use dujiang_database::lineage::Lineage;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
+use dujiang_database::restore::common_until;
 use dujiang_database::series::RecoveryTarget;
 use dujiang_types::{AppId, DcId, UnitId};
 use dujiang_unit::controller::check_activation;
@@ -21,6 +22,7 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 
 use super::fencing::is_lost;
+use super::precheck::Proposal;
 use super::state::{RestoreState, RestoredUnit};
 use crate::agents;
 use crate::masking::MaskingVersion;
@@ -96,6 +98,20 @@ impl Request {
         }
 
         Ok(())
+    }
+
+    /// Fails if the application's `precheck` hook refuses the restore. Returns a note for each unit that gave no answer.
+    pub(crate) async fn precheck(&self, cluster: &Cluster) -> ApiResult<Vec<String>> {
+        let proposal = Proposal {
+            application: &self.application,
+            to: self
+                .time
+                .map_or_else(|| cluster.now(), |time| common_until(&self.lineage, time)),
+            restored: self.units.keys().collect(),
+            live: &self.live,
+            reads_replaced: self.reads_replaced,
+        };
+        Box::pin(proposal.check(cluster)).await
     }
 
     /// Fails if the latest data is to be masked, and one of its columns has no rule.
