@@ -32,7 +32,8 @@ records:
 """
 PROJECT = "name: shop\ncommand: ./shop\nowner: retail\nprobe: /health\ncpu_millis: 100\nmemory_mib: 128\n"
 READ_MYSQLDUMP = f"""
-import sys
+import os, sys
+os.environ.update(MEMBER_INDEX="0", MEMBER_ADDRESS="", MEMBER_ADDRESSES="", CLUSTER_NAME="")
 sys.path.insert(0, {str(ROOT / "services/mariadb")!r})
 import dump_reader
 with open("a.sql", "rb") as file:

@@ -106,7 +106,8 @@ impl Parts {
             self.pending.clear();
             check(&text, decoder.encoding(), is_malformed, line)?;
         } else {
-            text.extend(self.pending.drain(..ascii_bytes).map(char::from));
+            text.push_str(&String::from_utf8_lossy(&self.pending[..ascii_bytes]));
+            self.pending.drain(..ascii_bytes);
             check(&text, UTF_8, false, line)?;
         }
 

@@ -1,6 +1,6 @@
 //! Converts whole files, in constant memory.
 
-use std::io::{self, BufRead, BufWriter, Read as _, Write};
+use std::io::{self, BufRead, BufWriter, Write};
 
 use data_encoding::HEXUPPER;
 use dujiang_csv::{Form, Writer};
@@ -18,10 +18,7 @@ use crate::framing::{Framing, FramingError, RecordReader, RecordWriter};
 const BUFFER_BYTES: usize = 256 << 10;
 /// The number of records between two reports of the progress.
 const PROGRESS_RECORDS: u64 = 1_000;
-/// JSON lines become text in blocks of this size, each of which is extended to the end of a line. Only the first block
-/// has the byte order mark, so this is also the size limit of a file in UTF-16.
-const BLOCK_BYTES: u64 = 8 << 20;
-const LINE_MIB_MAX: u64 = 32;
+const LINE_MIB_MAX: usize = 32;
 
 /// The text format in which decoded mainframe records are written: JSON Lines or CSV.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -275,52 +272,50 @@ pub fn encode(
     }
 
     let mut writer = RecordWriter::new(output, framing);
-    let mut block = Vec::new();
+    let mut parts = text::Parts::default();
+    let mut line = String::new();
+    let mut number = 1;
     let mut totals = Totals::default();
-    let mut lines_read = 0;
-    while read_block(&mut input, &mut block)? {
-        let text = text::decode(&block).map_err(|error| TextError {
-            line: lines_read + error.line,
-        })?;
+    let mut is_at_end = false;
+    while !is_at_end {
+        let bytes = input.fill_buf()?;
+        let length = bytes.len();
+        let mut text = parts.decode(bytes)?;
+        input.consume(length);
+        totals.bytes += length as u64;
 
-        totals.bytes += block.len() as u64;
-        for line in text.lines() {
-            lines_read += 1;
-            if line.trim().is_empty() {
-                continue;
-            }
-
-            let invalid = |reason| StreamError::Line(lines_read as u64, reason);
-            if line.len() as u64 >= LINE_MIB_MAX << 20 {
+        is_at_end = length == 0;
+        text.extend(is_at_end.then_some('\n'));
+        for piece in text.split_inclusive('\n') {
+            line.push_str(piece);
+            let invalid = |reason| StreamError::Line(number, reason);
+            if line.len() > LINE_MIB_MAX << 20 {
                 return Err(invalid(format!(
                     "it has more than {LINE_MIB_MAX} MiB; write one record on each line"
                 )));
             }
-            let object: Map<String, Value> = serde_json::from_str(line)
-                .map_err(|error| invalid(format!("invalid JSON: {error}")))?;
-            let starts_block = object.contains_key(BLOCK_KEY);
-            let record = encoder::encode(codec, object, framing.fixed_length())
-                .map_err(|error| invalid(error.to_string()))?;
-
-            writer.write(&record, starts_block)?;
-            totals.written += 1;
-            if totals.written.is_multiple_of(PROGRESS_RECORDS) {
-                progress(totals);
+            if !line.ends_with('\n') {
+                continue;
             }
+
+            if !line.trim().is_empty() {
+                let object: Map<String, Value> = serde_json::from_str(line.trim_end())
+                    .map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+                let starts_block = object.contains_key(BLOCK_KEY);
+                let record = encoder::encode(codec, object, framing.fixed_length())
+                    .map_err(|error| invalid(error.to_string()))?;
+
+                writer.write(&record, starts_block)?;
+                totals.written += 1;
+                if totals.written.is_multiple_of(PROGRESS_RECORDS) {
+                    progress(totals);
+                }
+            }
+            line.clear();
+            number += 1;
         }
     }
 
     writer.finish()?;
     Ok(totals)
-}
-
-/// Replaces `block` by the next whole lines of `input`. Returns false at the end of the input.
-fn read_block(input: &mut impl BufRead, block: &mut Vec<u8>) -> io::Result<bool> {
-    block.clear();
-    input.by_ref().take(BLOCK_BYTES).read_to_end(block)?;
-    input
-        .by_ref()
-        .take(LINE_MIB_MAX << 20)
-        .read_until(b'\n', block)?;
-    Ok(!block.is_empty())
 }

@@ -117,6 +117,7 @@ fn encode_refuses_what_is_beyond_its_limits() {
 
     fs::write(dir.join("a.jsonl"), "x".repeat(41 << 20)).unwrap();
     assert_refused(dir, encode, "line 1: it has more than 32 MiB");
+    assert!(!dir.join("DATA").exists());
 
     let lines = format!(
         "\u{feff}{}",
@@ -124,8 +125,10 @@ fn encode_refuses_what_is_beyond_its_limits() {
     );
     let utf_16: Vec<u8> = lines.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(dir.join("a.jsonl"), utf_16).unwrap();
-    assert_refused(dir, encode, "save the file as UTF-8");
-    assert!(!dir.join("DATA").exists());
+    assert_eq!(
+        capped(dir, encode),
+        (Some(0), "DATA: 5000 records\n".to_owned())
+    );
 }
 
 #[test]
