@@ -100,7 +100,7 @@ test-engines: ## short tests that need root or Incus
 verify: ## all tests, guides, the package proof, the fault matrix and the benchmarks; resumable: BUDGET=60m, PARTS="guide bench"
 	@set -f; exec scripts/verify run $(if $(BUDGET),--budget $(BUDGET)) $(ARGS) $(PARTS)
 
-guide: build ## run the shell blocks of docs/guides/NAME.md on a temporary platform; all guides without NAME=
+guide: build ## run the commands of one guide of the manual on a temporary platform, such as NAME=tour; all guides without NAME=
 	@TARGET=$(TARGET) scripts/guide $(NAME)
 
 docs: ## build the documentation site into target/docs/site, and check its links

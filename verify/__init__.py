@@ -6,6 +6,7 @@ sources     identifies a build, and the inputs of a part, by the contents of fil
 edits       finds the files that were edited while a command ran
 record      keeps the latest result of each part in record.json
 inventory   asks the test binaries which tests they contain
+guides      finds the tested guides in the manual
 invariants  finds the tests and the parts of each invariant
 checks      finds tests, guides, rows and invariants that belong to no part
 tiers       runs one tier of tests without nextest

@@ -6,20 +6,21 @@ import tomllib
 from . import invariants, measurements
 from .catalog import PATH, matches
 from .execution import PACKAGE_PROOF
+from .guides import find as find_guides
 from .inventory import DEFAULT, OTHER_MARKS, TIERS, output_of
 
 
 def problems(root, catalog, record, snapshot, inventory):
     """Returns one sentence for each problem."""
     tests = inventory.tests
-    guides = [path.stem for path in (root / "docs/guides").glob("*.md") if not path.name.endswith(".zh.md")]
+    guides = find_guides(root)
     chaos, _ = inventory.programs["chaos"]
 
     return [
         *check_tests(catalog, tests),
         *check_disabled_tests(root, package_directories(root)),
         *check_list(catalog, "guides", guides),
-        *check_guide_needs(root, catalog, guides),
+        *check_guide_needs(catalog, guides),
         *check_list(catalog, "phases", output_of([root / PACKAGE_PROOF, "--list"]).splitlines()),
         *check_list(catalog, "rows", output_of([chaos, "--list"]).splitlines()),
         *check_invariants(catalog, invariants.cited_tests(root, tests)),
@@ -75,10 +76,10 @@ def check_list(catalog, kind, existing):
         yield f'"{item}" does not exist; remove it from the {kind} in {PATH}'
 
 
-def check_guide_needs(root, catalog, guides):
+def check_guide_needs(catalog, guides):
     for part in catalog.of_kind("guides"):
         if part.subject in guides:
-            for name in re.findall(r"<!-- needs: (.*?) -->", (root / f"docs/guides/{part.subject}.md").read_text()):
+            for name in guides[part.subject].needs:
                 if name in catalog.needs and name not in part.needs:
                     yield f"the guide {part.subject} needs {name}, but {part.name} does not"
 

@@ -14,7 +14,7 @@ import subprocess
 import tomllib
 from fnmatch import fnmatchcase, filter as matching
 
-from . import Error, measurements, pages, record
+from . import Error, guides, measurements, pages, record
 from .environment import without_make_options
 from .inventory import output_of
 from .scenarios import Scenarios, closure
@@ -88,6 +88,7 @@ class Snapshot:
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
         self._files = {name: read_file(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
         self._packages = self._read_packages(root)
+        self._guides = guides.find(root)
         self._scenarios = [Scenarios(root, directory, scripts) for directory, scripts in catalog.scenario_directories.items()]
 
         self._build_inputs = {name: self._files[name].digest for name in self._in_build(self._files)}
@@ -140,8 +141,8 @@ class Snapshot:
     def _input_patterns(self, part):
         patterns = [*part.inputs, *self._catalog.inputs_by_kind.get(part.kind, [])]
         patterns += [pattern for need in part.needs for pattern in self._catalog.needs[need].inputs]
-        if part.kind == "guides":
-            patterns.append(f"docs/guides/{part.subject}.md")
+        if part.kind == "guides" and part.subject in self._guides:
+            patterns.append(self._guides[part.subject].page)
         return patterns
 
     def inputs(self, part):

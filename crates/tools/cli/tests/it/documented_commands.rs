@@ -1,4 +1,4 @@
-//! Tests that the CLI accepts every command in the runbooks and guides.
+//! Tests that the CLI accepts every command in the manual.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -169,9 +169,17 @@ fn check(cli: &mut clap::Command, markdown: &str) -> Vec<Option<String>> {
 fn documented_commands_parse() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let mut files: Vec<PathBuf> = vec![root.join("README.md"), root.join("SECURITY.md")];
-    for dir in ["docs/runbooks", "docs/guides"] {
+    for dir in [
+        "runbooks",
+        "operate",
+        "databases",
+        "applications",
+        "cloud",
+        "security",
+        "bank",
+    ] {
         files.extend(
-            fs::read_dir(root.join(dir))
+            fs::read_dir(root.join("docs").join(dir))
                 .unwrap()
                 .map(|entry| entry.unwrap().path())
                 .filter(|path| path.is_file()),
