@@ -76,7 +76,7 @@ package: ## build the Debian packages and RPMs of a release; refuses unless ever
 	  for package in $$(ls "$$staging"); do mv "$$staging/$$package" $(TARGET)/packages && realpath "$(TARGET)/packages/$$package"; done
 
 bundle: ## build the signed offline bundle of a release with its engines: KEY=release.key; ARGS="--add linux-image-amd64"
-	@test -r "$(KEY)" || { echo "error: KEY must name the private key that signs the bundle; see docs/guides/air-gapped.md" >&2; exit 2; }
+	@test -r "$(KEY)" || { echo "error: KEY must name the private key that signs the bundle; see docs/operate/install.md" >&2; exit 2; }
 	@scripts/install-deps bundle
 	@set -o pipefail; packages=$$($(MAKE) --no-print-directory package | grep '\.deb$$') && \
 	  scripts/bundle --key "$(KEY)" --out $(TARGET)/packages $(ARGS) $$packages

@@ -1,4 +1,4 @@
-# A pool for each zone of two-regions.yaml, all on this machine's Incus. See docs/guides/cloud.md.
+# A pool for each zone of two-regions.yaml, all on this machine's Incus. See docs/cloud/machines.md.
 #
 #   make up MANIFEST=examples/cloud.yaml
 #

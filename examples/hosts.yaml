@@ -1,9 +1,9 @@
-# The bank on six servers in three data centers. See docs/guides/install.md.
+# The bank on six servers in three data centers. See docs/operate/install.md.
 #
 #   dujiang init -f hosts.yaml --host chengdu-1a
 #
 # This is a production platform. Replace the backup repository and the bank's OIDC provider by your own, and add alert
-# receivers to each data center. See docs/guides/alerts.md.
+# receivers to each data center. See docs/operate/monitoring.md.
 
 kind: Settings
 metadata: { name: province }
@@ -57,7 +57,7 @@ kind: Host
 metadata: { name: guiyang-1b }
 spec: { dc: guiyang-1, address: 10.3.0.12 }
 ---
-# A directory that all hosts mount. For S3, see docs/guides/backup.md.
+# A directory that all hosts mount. For S3, see docs/databases/backup.md.
 kind: BackupRepository
 metadata: { name: default }
 spec: { path: /srv/repository }
@@ -102,7 +102,7 @@ spec:
       key: { in: none }
       deduplicates: true
 
-  # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
+  # Commands that drills and `dujiang up` run, and reports for the console. See docs/applications/hooks.md.
   hooks:
     reconcile:
       precheck: public.precheck_restore
@@ -156,7 +156,7 @@ spec:
   replicas: [chengdu-1, chengdu-2, guiyang-1]
   slots: [8192-16383]
   durability: synchronous
-  # version: "17.10"        # a PostgreSQL release; see docs/guides/upgrade.md
+  # version: "17.10"        # a PostgreSQL release; see docs/databases/upgrade.md
   # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
 
-# To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/concepts/traffic.md.
+# To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/applications/routes.md.

@@ -1,4 +1,4 @@
-# The servers of the cloud's pools, for the offline bundle's `setup pools`. See docs/guides/air-gapped.md.
+# The servers of the cloud's pools, for the offline bundle's `setup pools`. See docs/operate/install.md.
 # Each document becomes one Incus cluster with its own OVN, and one Pool of the platform.
 
 name: dev-chengdu

@@ -1,4 +1,4 @@
-# MariaDB and Kafka from the service catalog, in a tenant's dev/test environment of two-regions.yaml. See docs/guides/services.md.
+# MariaDB and Kafka from the service catalog, in a tenant's dev/test environment of two-regions.yaml. See docs/applications/services.md.
 #
 #   make up MANIFEST=examples/services.yaml
 #

@@ -1,4 +1,4 @@
-# SeaweedFS on the three hosts of two-regions.yaml, for applications that declare a `bucket`. See docs/reference/buckets.md.
+# SeaweedFS on the three hosts of two-regions.yaml, for applications that declare a `bucket`. See docs/applications/files.md.
 #
 #   make up MANIFEST=examples/storage.yaml
 #

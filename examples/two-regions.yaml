@@ -1,4 +1,4 @@
-# Three active data centers in two regions, running the bank in three units. See docs/reference/manifest.md.
+# Three active data centers in two regions, running the bank in three units. See docs/operate/settings.md.
 #
 #   dujiang manifest check examples/two-regions.yaml      validates this file
 #   dujiang up -f examples/two-regions.yaml               starts the platform on this machine
@@ -11,7 +11,7 @@ metadata: { name: two-regions }
 spec:
   control: { listen: 127.0.1.1:7000 }
   # All data centers share this machine with your other work, so a primary keeps its lease through a stall of 8 s, and a
-  # failover takes about 12 s. The default profile, `fast`, fails over in 3 to 8 s. See docs/reference/timing.md.
+  # failover takes about 12 s. The default profile, `fast`, fails over in 3 to 8 s. See docs/operate/settings.md.
   timing: patient
   time_zone: Asia/Shanghai
 ---
@@ -76,7 +76,7 @@ spec:
       key: { in: none }
       deduplicates: true
 
-  # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
+  # Commands that drills and `dujiang up` run, and reports for the console. See docs/applications/hooks.md.
   hooks:
     workload: [dujiang-bank-tools, hook, workload]
     checker: [dujiang-bank-tools, hook, checker]
@@ -159,7 +159,7 @@ spec:
   memory_mib: 1024
 ---
 # The cloud: three zones with their catalog, prices, and two credit unions that share the cost of the bank. Machines need
-# a pool; examples/cloud.yaml adds pools on a local Incus. See docs/guides/cloud.md.
+# a pool; examples/cloud.yaml adds pools on a local Incus. See docs/cloud/machines.md.
 kind: Flavor
 metadata: { name: small }
 spec: { cpu: 1, memory_mib: 256, disk_gib: 1 }
@@ -249,7 +249,7 @@ spec: { zone: dmz }
 # spec: { dc: xian, address: 127.0.31.1, witness: true }
 
 # A unit's `memory_mib` limits each replica's memory, and PostgreSQL's settings follow from it. A small database uses only
-# a fraction of the limit. See docs/reference/sizing.md.
+# a fraction of the limit. See docs/operate/sizing.md.
 
 # Gateways serve HTTPS with a certificate from the platform's CA, and the platform issues the bank's access tokens. See
-# docs/guides/authentication.md for your own certificates and OIDC provider.
+# docs/applications/routes.md for your own certificates and OIDC provider.

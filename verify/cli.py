@@ -1,4 +1,4 @@
-"""Runs the tests and the parts of verify/parts.toml. See docs/concepts/testing.md.
+"""Runs the tests and the parts of verify/parts.toml. See docs/testing.md.
 
 exit status: 0 passed, 1 failed, 2 wrong usage or failed build, 3 something has not run, 130 interrupted
 """

@@ -70,7 +70,7 @@ BENCHMARKS = {
     ),
 }
 
-# The experiments, which are not parts of `make verify`. The experiments for docs/reference/sizing.md would take too long.
+# The experiments, which are not parts of `make verify`. The experiments for docs/operate/sizing.md would take too long.
 EXPERIMENTS = {
     "encryption": Benchmark(
         "Single transfers per second on an encrypted disk, against a plain disk", partial(ledger.encryption, SINGLE), at_least(0.9), Size(20_000)

@@ -1,4 +1,4 @@
-# A Django project with its admin, an RQ worker and uploads. See docs/guides/existing-application.md.
+# A Django project with its admin, an RQ worker and uploads. See docs/applications/first-service.md.
 name: archive
 owner: records
 build: python manage.py collectstatic --noinput

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The HTTP adapter of the COBOL core. It serves payments, and the migration protocol of docs/reference/import.md.
+"""The HTTP adapter of the COBOL core. It serves payments, and the migration protocol of docs/bank/mappings.md.
 
 It is a demonstration: its data is in memory, and its only client is the channel with the token in --token-file.
 """

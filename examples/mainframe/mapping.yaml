@@ -1,4 +1,4 @@
-# Maps the datasets of core.cob to the bank's records. See docs/reference/import.md.
+# Maps the datasets of core.cob to the bank's records. See docs/bank/mappings.md.
 datasets:
   CUSTOMERS: { copybook: copybooks/CUSTOMER.cpy, code_page: 1388 }
   MASTER: { copybook: copybooks/MASTER.cpy, select: ["IS-CURRENT:CURRENT-TERMS", "IS-CONTRACT:CONTRACT-TERMS"] }

@@ -1,4 +1,4 @@
-# Keeps orders in MariaDB, and announces them in Kafka. See docs/guides/services.md.
+# Keeps orders in MariaDB, and announces them in Kafka. See docs/applications/services.md.
 name: orders
 owner: sales
 command: [/usr/bin/python3, -u, app.py]  # needs python3-pymysql and python3-confluent-kafka on the hosts

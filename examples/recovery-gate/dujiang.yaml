@@ -1,4 +1,4 @@
-# A service whose releases must survive the loss of a data center. See docs/reference/recovery-drills.md.
+# A service whose releases must survive the loss of a data center. See docs/operate/region-loss.md.
 name: checkout
 owner: sales
 command: [/usr/bin/python3, -u, app.py]  # needs python3-psycopg on the hosts

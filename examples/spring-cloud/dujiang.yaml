@@ -1,4 +1,4 @@
-# The only file in this project that knows of Dujiang. See docs/guides/spring-cloud.md.
+# The only file in this project that knows of Dujiang. See docs/applications/java.md.
 name: shop
 owner: sales
 java:

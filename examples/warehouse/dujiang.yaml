@@ -1,4 +1,4 @@
-# Runs Debezium, and stores its events in a database. See docs/guides/change-feed.md.
+# Runs Debezium, and stores its events in a database. See docs/databases/change-feeds.md.
 name: warehouse
 owner: analytics
 java:

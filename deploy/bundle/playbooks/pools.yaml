@@ -1,5 +1,5 @@
 # Makes the servers of each pool an Incus cluster with OVN, and adds the pool to the platform. Can be repeated.
-# The result meets the requirements in docs/concepts/networks.md. All connections to OVN need a certificate of the pool's own CA.
+# The result meets the requirements in docs/cloud/networks.md. All connections to OVN need a certificate of the pool's own CA.
 - name: Set up the pools
   hosts: all
   gather_facts: false

@@ -14,7 +14,7 @@ use nix::unistd::geteuid;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-const DOCUMENT: &str = include_str!("../../../docs/concepts/access-control.md");
+const DOCUMENT: &str = include_str!("../../../docs/security/access.md");
 
 const ROLES: [&str; 6] = [
     "administrator",

@@ -24,7 +24,7 @@ use tokio::process::{Child, Command};
 const TOTP_SECRET: &[u8; 20] = b"twenty bytes of totp";
 const START_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// A realm whose ID tokens list the methods of the sign-in in the claim `amr`, as docs/guides/hardening.md describes.
+/// A realm whose ID tokens list the methods of the sign-in in the claim `amr`, as docs/security/hardening.md describes.
 fn realm(console: SocketAddr) -> Value {
     let password = json!({"type": "password", "value": PASSWORD});
     let totp = json!({

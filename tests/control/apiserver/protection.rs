@@ -11,7 +11,7 @@ use dujiang_harness::tenants::make_cloud;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
-const DOCUMENTATION: &str = include_str!("../../../docs/concepts/access-control.md");
+const DOCUMENTATION: &str = include_str!("../../../docs/security/access.md");
 /// The placeholder for any key of a map in the path of a field.
 const ANY_KEY: &str = "key";
 /// The placeholder for any position of a list in the path of a field.

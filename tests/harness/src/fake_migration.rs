@@ -1,5 +1,5 @@
 //! In-memory fakes of both ends of a migration wave: a legacy system's adapter and an application's import API
-//! (`docs/reference/import.md`).
+//! (`docs/bank/mappings.md`).
 //!
 //! The wave consists of one record with a quantity, which grows in whichever system currently serves the record. A lost
 //! or repeated change therefore shows up as a wrong quantity.

@@ -1,4 +1,4 @@
-"""Compares the database endpoint with plain PostgreSQL. `docs/reference/compatibility.md` explains each expected difference."""
+"""Compares the database endpoint with plain PostgreSQL. `docs/applications/compatibility.md` explains each expected difference."""
 
 import contextlib
 import re

@@ -116,7 +116,7 @@ pub(crate) fn compare_interest(
 ) {
     if paid < due && has_spread_below_zero {
         let detail = format!(
-            "found {paid}, expected {due}: the customer has received {} too little. A spread took this deposit's rate below 0%, and version 0.1 charged such a rate; refund the difference with a voucher, as docs/concepts/banking/interest.md describes",
+            "found {paid}, expected {due}: the customer has received {} too little. A spread took this deposit's rate below 0%, and version 0.1 charged such a rate; refund the difference with a voucher, as docs/bank/products.md describes",
             due - paid
         );
         report.add(rule, at, detail);

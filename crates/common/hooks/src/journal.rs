@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn parses_documented_example() {
-        let lines = include_str!("../../../../docs/reference/hooks.md")
+        let lines = include_str!("../../../../docs/applications/hooks.md")
             .lines()
             .filter(|line| line.starts_with("{\"event\""));
         assert_eq!(lines.flat_map(serde_json::from_str::<Line>).count(), 3);

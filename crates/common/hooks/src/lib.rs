@@ -2,7 +2,7 @@
 //!
 //! A hook written in Rust uses the [`protocol`], its [`environment`] and the workload [`journal`]. Drills and the command line
 //! start hooks with [`Hook`]. This crate is separate from the SDK, so that an application's server does not compile the
-//! control API's client and resource kinds. See `docs/reference/hooks.md`.
+//! control API's client and resource kinds. See `docs/applications/hooks.md`.
 
 mod control;
 pub mod environment;

@@ -1,6 +1,6 @@
 //! The hook protocol: one JSON request per line on the hook's stdin, one JSON response per line on its stdout.
 //!
-//! A hook exits when its stdin closes, and fails by exiting with a message on stderr. See `docs/reference/hooks.md`.
+//! A hook exits when its stdin closes, and fails by exiting with a message on stderr. See `docs/applications/hooks.md`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The client of a legacy system's migration adapter; see `docs/reference/import.md`.
+//! The client of a legacy system's migration adapter; see `docs/bank/mappings.md`.
 
 use std::io::Write as _;
 

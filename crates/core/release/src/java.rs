@@ -9,7 +9,7 @@ pub const JAVA_DIR: &str = ".java";
 /// The memory that a typical Spring Boot service needs outside its heap: classes, compiled code and thread stacks.
 const NON_HEAP_MIB: u64 = 256;
 
-/// How a Java application is built and started. `docs/reference/java.md` has examples.
+/// How a Java application is built and started. `docs/applications/java.md` has examples.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JavaSettings {

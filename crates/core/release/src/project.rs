@@ -90,7 +90,7 @@ enum DefinitionError {
     UnusedJavaSettings,
 }
 
-/// The content of `dujiang.yaml`. `docs/reference/applications.md` describes the fields.
+/// The content of `dujiang.yaml`. `docs/applications/dujiang-yaml.md` describes the fields.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the reference describes them")]

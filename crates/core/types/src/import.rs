@@ -1,4 +1,4 @@
-//! The protocol by which an application imports the records of a legacy system; see `docs/reference/import.md`.
+//! The protocol by which an application imports the records of a legacy system; see `docs/bank/mappings.md`.
 //!
 //! Each record must be served by exactly one of the two systems at any time, and there must be a way back. An import
 //! passes through the states of [`ImportState`] in every unit:

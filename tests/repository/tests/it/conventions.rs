@@ -194,8 +194,8 @@ fn crates_have_at_most_one_integration_test_binary() {
 #[test]
 fn cited_tests_exist() {
     let mut missing = Vec::new();
-    for page in ["invariants", "input-limits"] {
-        let text = read(&format!("docs/reference/{page}.md"));
+    for page in ["reference/invariants", "security/input"] {
+        let text = read(&format!("docs/{page}.md"));
         let cells = text.lines().filter_map(|row| row.rsplit('|').nth(1));
 
         for citation in cells.flat_map(|cell| cell.split("<br>")) {

@@ -3,7 +3,7 @@
 use crate::workspace::{files, read};
 
 /// The parts of a paragraph that a translation must keep: the markers of its headings, list items and table rows, and
-/// its code, links and numbers in any order.
+/// its code, linked pages and numbers in any order.
 fn invariants(paragraph: &str) -> Vec<&str> {
     let markers = paragraph.lines().filter_map(|line| line.split(' ').next());
     let markers = markers.filter(|marker| ["#", "##", "###", "*", "|"].contains(marker));
@@ -11,7 +11,7 @@ fn invariants(paragraph: &str) -> Vec<&str> {
     let links = paragraph
         .split("](")
         .skip(1)
-        .filter_map(|rest| rest.split(')').next());
+        .filter_map(|rest| rest.split([')', '#']).next());
     let numbers = paragraph.split(|character: char| !character.is_ascii_digit());
 
     let mut all: Vec<_> = markers.chain(code).chain(links).chain(numbers).collect();

@@ -1,6 +1,6 @@
 //! Role requirements and maker-checker rules for non-monetary operations.
 //!
-//! A test checks the table in `docs/concepts/banking/customers.md`.
+//! A test checks the table in `docs/bank/customers.md`.
 
 use crate::controls::limits::{Decision, MakerDenial, Role};
 
@@ -86,7 +86,7 @@ mod tests {
             Role::BranchManager => "branch manager",
             Role::HeadOffice => "head office",
         };
-        let (_, table) = include_str!("../../../../../docs/concepts/banking/customers.md")
+        let (_, table) = include_str!("../../../../../docs/bank/customers.md")
             .split_once("<!-- duty-table")
             .unwrap();
         let mut rows = table.lines().skip(3);

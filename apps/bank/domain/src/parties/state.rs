@@ -1,7 +1,7 @@
 //! The account lifecycle, account blocks, and the actions each state permits.
 //!
 //! Blocks are independent of the lifecycle: an action needs the lifecycle's permission and no opposing block.
-//! Tests check the tables in `docs/concepts/banking/customers.md` against this module.
+//! Tests check the tables in `docs/bank/customers.md` against this module.
 //!
 //! Sources: PBC order No. 5 of 2003, article 56 (dormancy); PBC notice No. 1 of 2002 (freezes); Supreme
 //! People's Court interpretation of the Civil Procedure Law, article 485 (one-year freeze limit).

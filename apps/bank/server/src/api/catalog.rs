@@ -47,7 +47,7 @@ pub(crate) fn routed_name(access: &Access, name: &str) -> Result<(), Failure> {
 /// Adds a product version, which takes effect only when launched.
 #[utoipa::path(
     post, path = "/v1/products/{code}/versions", tag = "products",
-    request_body(content = serde_json::Value, description = "The product: see docs/concepts/banking/products.md"),
+    request_body(content = serde_json::Value, description = "The product: see docs/bank/products.md"),
     params(
         ("code" = String, Path, description = "Product code: a general ledger class with an optional `.name` suffix"),
     ),

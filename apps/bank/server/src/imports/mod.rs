@@ -1,4 +1,4 @@
-//! Imports from a legacy system, by the platform's import protocol (`docs/reference/import.md`).
+//! Imports from a legacy system, by the platform's import protocol (`docs/bank/mappings.md`).
 //!
 //! Every balance is posted against the migration account, which returns to zero once the legacy general ledger is
 //! loaded too. A record states the values that an account must have, and the bank posts the difference from the stored

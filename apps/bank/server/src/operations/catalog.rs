@@ -180,7 +180,7 @@ pub(crate) struct TableRequest {
     /// Effective date, after the open business day and the previous version's date.
     #[schema(value_type = String, format = Date)]
     pub(crate) from: Date,
-    /// The complete table; see docs/concepts/banking/products.md.
+    /// The complete table; see docs/bank/products.md.
     #[schema(value_type = Object)]
     pub(crate) table: Value,
 }

@@ -320,7 +320,7 @@ pub(crate) struct OfficerView {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitsRequest {
-    /// One rule for each business, channel and currency: see docs/concepts/banking/customers.md.
+    /// One rule for each business, channel and currency: see docs/bank/customers.md.
     #[schema(value_type = Vec<Object>)]
     pub(crate) rules: Vec<Rule>,
 }

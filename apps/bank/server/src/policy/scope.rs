@@ -1,4 +1,4 @@
-//! OAuth scopes, and the scope that each endpoint requires. `docs/concepts/banking/access.md` describes them.
+//! OAuth scopes, and the scope that each endpoint requires. `docs/bank/customers.md` describes them.
 
 /// A class of operations that a token can grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

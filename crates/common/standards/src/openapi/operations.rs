@@ -13,7 +13,7 @@ const STEPS_PER_FIELD: usize = 8;
 /// The facts of each operation of a document, keyed by method and path.
 pub(super) type Facts = BTreeMap<String, OperationFacts>;
 
-/// The facts that rules see about one API operation. `docs/reference/standards.md` describes the fields.
+/// The facts that rules see about one API operation. `docs/applications/standards.md` describes the fields.
 #[derive(Serialize)]
 pub(super) struct OperationFacts {
     name: String,

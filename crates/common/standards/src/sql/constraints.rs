@@ -56,7 +56,7 @@ struct DroppedConstraint {
 }
 
 /// The facts about a statement that depend on the constraints that existed before it; see
-/// `docs/reference/standards.md`.
+/// `docs/applications/standards.md`.
 #[derive(Default, Serialize)]
 pub(super) struct ConstraintFacts {
     dropped_constraints: Vec<DroppedConstraint>,

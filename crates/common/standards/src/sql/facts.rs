@@ -29,7 +29,7 @@ struct StatementFacts {
     constraints: ConstraintFacts,
 }
 
-/// Parses a migration into the facts that rules get as input, whose fields `docs/reference/standards.md` lists. Fails
+/// Parses a migration into the facts that rules get as input, whose fields `docs/applications/standards.md` lists. Fails
 /// with the first syntax error.
 ///
 /// `constraints` holds the constraints of the earlier migrations, and is updated with the changes of this migration.

@@ -11,7 +11,7 @@ use super::syntax::{ObjectName, text};
 /// The longest `lock_timeout` that counts as effective, in milliseconds. A longer wait for a lock is an outage too.
 const LOCK_TIMEOUT_MS_MAX: f64 = 60_000.0;
 
-/// The circumstances in which a statement runs; see `docs/reference/standards.md`.
+/// The circumstances in which a statement runs; see `docs/applications/standards.md`.
 #[derive(Serialize)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts for rules")]
 pub(super) struct Context {

@@ -42,7 +42,7 @@ struct Column {
     clauses: BTreeSet<String>,
 }
 
-/// The facts about one SQL statement of a migration. `docs/reference/standards.md` describes the serialized fields.
+/// The facts about one SQL statement of a migration. `docs/applications/standards.md` describes the serialized fields.
 #[derive(Serialize)]
 pub(super) struct Statement {
     line: usize,

@@ -55,7 +55,7 @@ pub(super) async fn reconcile(ctx: &Context, id: &str) -> ApiResult<Outcome> {
 
     let names = join(orphans.iter().map(|orphan| &orphan.name));
     let detail = format!(
-        "the engine has objects without a record: {names}; adopt or remove them as docs/concepts/cloud.md describes"
+        "the engine has objects without a record: {names}; adopt or remove them as docs/cloud/machines.md describes"
     );
     Err(ApiError::new(Code::Rejected, detail))
 }

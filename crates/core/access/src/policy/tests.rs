@@ -490,7 +490,7 @@ fn custom_policies_use_zone_and_tenant() {
 
 #[test]
 fn documented_policies_are_valid() {
-    let text = include_str!("../../../../../docs/concepts/access-control.md");
+    let text = include_str!("../../../../../docs/security/access.md");
     let examples = text
         .split("```")
         .skip(1)

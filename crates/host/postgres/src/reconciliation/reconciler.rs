@@ -49,7 +49,7 @@ enum Stage {
     Check,
 }
 
-/// The argument of the hooks, as `docs/reference/hooks.md` describes it. Slots are `int4multirange` literals.
+/// The argument of the hooks, as `docs/applications/hooks.md` describes it. Slots are `int4multirange` literals.
 #[derive(Debug, Serialize)]
 struct Request<'a> {
     application: &'a str,

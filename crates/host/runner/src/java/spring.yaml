@@ -1,4 +1,4 @@
-# The defaults of a Spring Boot application. docs/reference/java.md lists them for users, and spring.rs defines the
+# The defaults of a Spring Boot application. docs/applications/java.md lists them for users, and spring.rs defines the
 # conditions. A library is named by the start of its file name.
 - env:
     SERVER_PORT: $(PORT)

@@ -19,7 +19,7 @@ pub(super) fn check_receivers(data_centers: &[DataCenter], is_production: bool) 
     }
 
     let detail = format!("critical alerts are discarded in {names}");
-    let remedy = "add `telemetry.receivers` to each data center; see docs/guides/alerts.md";
+    let remedy = "add `telemetry.receivers` to each data center; see docs/operate/monitoring.md";
     if is_production {
         RECEIVERS.failed(detail, remedy)
     } else {

@@ -128,7 +128,7 @@ impl DubboClient {
         Err(Problem::new(
             Code::Forbidden,
             format!(
-                "a traffic policy with a prefix covers this caller, and the sidecar cannot verify that the call reaches {interface}; use the protocol tri, or see the limits in docs/reference/traffic-policies.md"
+                "a traffic policy with a prefix covers this caller, and the sidecar cannot verify that the call reaches {interface}; use the protocol tri, or see the limits in docs/applications/routes.md"
             ),
         ))
     }

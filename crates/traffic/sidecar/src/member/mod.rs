@@ -6,7 +6,7 @@
 //! the `status` script ─► health ─► heartbeats, the agent's probe, and the cluster file
 //! ```
 //!
-//! The sidecar knows no engine. `docs/reference/members.md` is the contract between this module and the scripts.
+//! The sidecar knows no engine. `docs/applications/services.md` is the contract between this module and the scripts.
 
 mod admin;
 mod cluster_file;

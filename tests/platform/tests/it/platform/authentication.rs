@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::support::{RATE, dc};
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/authentication.md");
+const GUIDE: &str = include_str!("../../../../../docs/applications/routes.md");
 
 /// Runs a script that must succeed, with `dujiang` on the path, and returns its output.
 async fn shell(cluster: &Cluster, script: &str) -> String {

@@ -469,7 +469,7 @@ async fn recovers_and_drills_region_loss_from_a_laptop() {
     fail_back(&cluster, &operators).await;
 
     operators
-        .follow("guides/disaster-recovery", "Rehearse")
+        .follow("operate/region-loss", "Rehearse")
         .await;
 }
 

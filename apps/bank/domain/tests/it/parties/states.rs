@@ -12,7 +12,7 @@ use jiff::civil::{Date, date};
 use proptest::prelude::*;
 
 const TODAY: Date = date(2026, 11, 23);
-const DOCUMENT: &str = include_str!("../../../../../../docs/concepts/banking/customers.md");
+const DOCUMENT: &str = include_str!("../../../../../../docs/bank/customers.md");
 
 fn yuan(minor: i64) -> Money {
     Money::new(minor, Currency::CNY)

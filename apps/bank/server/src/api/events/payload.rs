@@ -30,7 +30,7 @@ pub(crate) struct Event {
     /// The unit in which the event occurred, as `/units/NAME`.
     #[schema(example = "/units/unit-1")]
     source: String,
-    /// Event type; see docs/concepts/banking/messages.md.
+    /// Event type; see docs/bank/payments.md.
     #[serde(rename = "type")]
     #[schema(example = "dujiang.bank.posting")]
     kind: String,

@@ -1,7 +1,7 @@
 //! `dujiang up --demo PROGRAM`: runs a program that fills the platform with made-up data and traffic.
 //!
 //! The platform knows no application, so the program does all the work. It exchanges JSON lines with `up`, as described
-//! in `docs/reference/hooks.md`. This module decides whether the program may write sample data, and has the program clean
+//! in `docs/applications/hooks.md`. This module decides whether the program may write sample data, and has the program clean
 //! up after the demonstration is turned off.
 
 use std::collections::BTreeMap;

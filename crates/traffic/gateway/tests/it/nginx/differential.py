@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-REFERENCE = HERE.parents[5] / "docs/reference/compatibility.md"
+REFERENCE = HERE.parents[5] / "docs/applications/compatibility.md"
 CLIENT_ADDRESS = "127.0.0.9"
 MEGABYTE = bytes(range(250)) * 4_000
 MEMORY_GROWTH_KIB_MAX = 40_000
