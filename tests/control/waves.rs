@@ -13,6 +13,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
+use crate::apiserver::records::{overwrite, raw};
 use crate::databases::lineage::replace_platform;
 use crate::workflows::faults::{Case, cases};
 
@@ -260,4 +261,29 @@ async fn interrupted_wave_is_reported_and_goes_to_the_system_with_its_changes() 
             assert_eq!(case.fake.systems().check(), expected == "migrated");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn wave_of_version_0_2_falls_back_with_the_conventions_that_it_has_assumed() {
+    let case = Box::pin(setup("fall-back")).await;
+    let mut wave = raw(&case.server, "waves/first").await;
+    let strict = wave["status"].as_object_mut().unwrap().remove("strict");
+    assert_eq!(strict, Some(json!(true)));
+
+    // Version 0.2 has read the first definition, and this version asks for a rule.
+    let copybook = &mut wave["spec"]["mapping"]["copybooks"]["stock.cpy"];
+    let packed = "           05 PACKED REDEFINES QUANTITY PIC S9(15) COMP-3.\n";
+    *copybook = json!([copybook.as_str().unwrap(), packed].concat());
+    overwrite(&case.server, "waves/first", &wave).await;
+
+    let request = case
+        .server
+        .request(Method::POST, "/v1/operations")
+        .json(&json!({"type": "fall-back", "params": case.params}));
+    approve_as_another(&case.server, request.send().await.unwrap()).await;
+    case.hosts.until_replicated(&case.server).await;
+
+    assert_eq!(case.effect().await.unwrap(), "returned");
+    assert!(!case.fake.systems().check());
 }

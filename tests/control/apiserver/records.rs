@@ -16,7 +16,7 @@ pub(crate) async fn raw(server: &TestServer, key: &str) -> Value {
     serde_json::from_slice(&store.get(key).await.unwrap().unwrap().value).unwrap()
 }
 
-async fn overwrite(server: &TestServer, key: &str, record: &Value) {
+pub(crate) async fn overwrite(server: &TestServer, key: &str, record: &Value) {
     let UnfencedStore(store) = server.app().extension();
     let outcome = store
         .transact(Txn::new().put(key, record.to_string()))

@@ -402,3 +402,33 @@ async fn checks_every_host_first_and_pauses_between_hosts() {
         .await;
     assert_eq!(platform.versions(), [OLD; 3]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn records_the_version_with_which_all_hosts_have_restarted() {
+    let mut platform = Box::pin(setup(UPGRADE)).await;
+    let current = |cache: &ResourceCache| cache.platform_version.clone().unwrap().current;
+    let [first, others @ ..] = host_ids().map(|host| (host, NEW.to_owned()));
+
+    platform
+        .hosts
+        .world
+        .state()
+        .selected_versions
+        .extend([first]);
+    platform.kill_leader().await;
+    platform.hosts.until_replicated(&platform.server).await;
+    assert_eq!(current(&platform.server.app().unguarded_snapshot()), OLD);
+
+    platform
+        .hosts
+        .world
+        .state()
+        .selected_versions
+        .extend(others);
+    let is_recorded = |cache: &ResourceCache| current(cache) == NEW;
+    platform
+        .hosts
+        .until(&platform.server, "recorded", &is_recorded)
+        .await;
+}

@@ -202,7 +202,10 @@ impl Workflow for FallbackWorkflow {
 
         let wave = cluster.require::<WaveSpec>(&params.wave).await?;
         let application = &wave.spec.application;
-        let session = Session::open(cluster, &wave.spec, &wave.status.import).await?;
+        let mut session = Session::open(cluster, &wave.spec, &wave.status.import).await?;
+        if !wave.status.strict && matches!(step, FallbackStep::Export | FallbackStep::Reconcile) {
+            session.spec.mapping = session.spec.mapping.with_earlier_defaults();
+        }
         if matches!(
             step,
             FallbackStep::Drain

@@ -69,6 +69,9 @@ pub struct WaveStatus {
     /// The name of the wave's latest operation. The operation's result has the progress and the reconciliation breaks.
     #[serde(default)]
     pub operation: String,
+    /// Whether the latest import has assumed no convention that the mapping omits. Version 0.2 assumed code page 37.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
 }
 
 impl Kind for WaveSpec {

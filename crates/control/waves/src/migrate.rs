@@ -167,6 +167,7 @@ impl Workflow for MigrateWorkflow {
             .await?;
             require_consistent(cluster, &wave).await?;
             wave.status.import = import_name(&wave.spec.selector, &operation.metadata.uid);
+            wave.status.strict = true;
             require_no_restore(ctx, &wave.spec.application)?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);

@@ -10,6 +10,7 @@ mod control_totals;
 mod coverage;
 mod dataset;
 mod decimal;
+mod earlier_defaults;
 mod error;
 mod export;
 mod http;

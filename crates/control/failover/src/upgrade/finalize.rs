@@ -3,7 +3,6 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::upgrade::FinalizePlatform;
-use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
@@ -57,7 +56,7 @@ impl Workflow for FinalizeWorkflow {
                 "no upgrade to this version is complete; see `dujiang platform status`",
             ));
         }
-        check_servers(&ctx.cluster, version)?;
+        record::check_servers(&ctx.cluster, version)?;
 
         Ok(Admission::new(format!(
             "finalize the upgrade of Dujiang to {version}; it can then not return to {}",
@@ -95,32 +94,4 @@ impl Workflow for FinalizeWorkflow {
 
         Ok(Progress::Done)
     }
-}
-
-/// Checks that the leader and every host report `version`, before an upgrade is finalized.
-///
-/// A host that is down, or has joined since the upgrade, might run a version that cannot read the new format.
-fn check_servers(cluster: &Cluster, version: &str) -> ApiResult<()> {
-    let cache = cluster.unguarded_snapshot();
-    if cache.is_incomplete() {
-        return Err(rejected("a record is unreadable; see `dujiang status`"));
-    }
-
-    let own = cluster.versioned.build().version;
-    if own != version {
-        return Err(rejected(format!(
-            "the leader runs {own}; run `dujiang platform upgrade` again"
-        )));
-    }
-
-    for host in cache.hosts.keys() {
-        let reported = cluster.observed().version_of(host);
-        if !cluster.is_reporting(host) || reported.as_deref() != Some(version) {
-            return Err(rejected(format!(
-                "{host} does not report version {version}; start or remove it, or run `dujiang platform upgrade` again"
-            )));
-        }
-    }
-
-    Ok(())
 }

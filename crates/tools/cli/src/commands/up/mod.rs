@@ -1,5 +1,6 @@
 //! `dujiang up`: runs the local platform's supervisor in the foreground or as a background process.
 
+mod decisions;
 mod demonstration;
 mod example;
 mod report;
@@ -156,6 +157,9 @@ async fn supervise(options: &Options, args: &Args, output: &Output) -> Result<bo
     let Some(mut supervisor) = Supervisor::new(options)? else {
         return Ok(false);
     };
+    if supervisor.is_new() {
+        decisions::close(&supervisor.data)?;
+    }
     let demonstration =
         Demonstration::prepare(&mut supervisor, args.demo.as_deref(), output).await?;
 
@@ -193,6 +197,13 @@ async fn serve(
             Ok(()) => {
                 let mut summary = summarize(&platform, &supervisor.data, started, output).await;
                 summary.deployed = deploy(&platform, projects, output).await;
+                if let Err(failure) =
+                    decisions::report(&platform.client, &supervisor.data, output).await
+                {
+                    output.note(&format!(
+                        "cannot check the data of the earlier version: {failure}"
+                    ));
+                }
 
                 if let Some(demonstration) = &mut demonstration {
                     output.progress("starting the demonstration");
