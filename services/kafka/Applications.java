@@ -19,8 +19,9 @@ record Applications(Admin admin) {
     private static final int MAX_PARTITIONS = 256;
     private static final long UNLIMITED = -1;
 
-    private static final List<String> RESERVED_TOPICS = List.of(
+    static final List<String> RESERVED_TOPICS = List.of(
         Health.PROBE_TOPIC,
+        Restore.MARKER,
         Topic.CLUSTER_METADATA_TOPIC_NAME,
         Topic.GROUP_METADATA_TOPIC_NAME,
         Topic.TRANSACTION_STATE_TOPIC_NAME,

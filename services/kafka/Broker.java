@@ -128,6 +128,16 @@ final class Broker {
         return partitions;
     }
 
+    /** Returns this member's copy of a partition, or null. */
+    kafka.cluster.Partition partition(TopicPartition name) {
+        return broker.replicaManager().onlinePartition(name).getOrElse(() -> null);
+    }
+
+    /** True from the start of a restore until a restore has completed. */
+    boolean isRestoring() {
+        return image().topics().getTopic(Restore.MARKER) != null;
+    }
+
     long unfencedBrokers() {
         return image().cluster().brokers().values().stream().filter(registration -> !registration.fenced()).count();
     }

@@ -21,8 +21,10 @@ final class Health {
     private static final Duration ELECTION_ALLOWANCE = Duration.ofSeconds(12);
     private static final Duration FAILOVER_ALLOWANCE = Duration.ofSeconds(25);
     private static final Duration CAUGHT_UP = Duration.ofSeconds(4);
+    /** The metadata log grows by one record each second, and its offset is stored after this many records. */
+    private static final long OFFSET_STEP = 5;
 
-    record Status(boolean ready, boolean synced, @JsonProperty("has_data") boolean hasData, String reason, String position) {}
+    record Status(boolean ready, boolean synced, boolean locked, @JsonProperty("has_data") boolean hasData, String reason, String position) {}
 
     /** The time of the latest occurrence of an event, on the monotonic clock. */
     private static final class Event {
@@ -46,6 +48,7 @@ final class Health {
     private volatile String probeError = "no write has completed yet";
     private volatile boolean hasFullLeader;
     private long metadataOffset = -1;
+    private long storedOffset;
     private long storedEpoch = -1;
 
     Health(Broker broker, Properties clientSettings) {
@@ -65,6 +68,11 @@ final class Health {
         if (offset > metadataOffset) {
             metadataOffset = offset;
             metadataCommit.record();
+        }
+
+        if (offset >= storedOffset + OFFSET_STEP) {
+            Volume.write(Volume.METADATA_OFFSET, Long.toString(offset));
+            storedOffset = offset;
         }
 
         long epoch = broker.epoch();
@@ -106,7 +114,7 @@ final class Health {
         String unready = whyNotReady();
         String reason = unready.isEmpty() ? whyNotSynced() : unready;
 
-        return new Status(unready.isEmpty(), reason.isEmpty(), Files.exists(Volume.COMPLETE), reason, position());
+        return new Status(unready.isEmpty(), reason.isEmpty(), broker.isRestoring(), Files.exists(Volume.COMPLETE), reason, position());
     }
 
     private String whyNotReady() {
@@ -139,6 +147,10 @@ final class Health {
     }
 
     private String whyNotSynced() {
+        if (broker.isRestoring()) {
+            return "Applications are locked out until the restore completes; if it was interrupted, run it again.";
+        }
+
         boolean isVoter = List.of("leader", "follower").contains(broker.raftState());
         if (!isVoter || !metadataCommit.within(CAUGHT_UP)) {
             return "The controller is not yet a voter that has caught up with an elected leader.";

@@ -1,15 +1,17 @@
 package dujiang;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.io.BufferedReader;
+import java.io.BufferedInputStream;
+import java.io.DataInputStream;
+import java.io.EOFException;
+import java.io.FilterOutputStream;
 import java.io.IOException;
-import java.io.Writer;
+import java.io.OutputStream;
 import java.net.StandardProtocolFamily;
 import java.net.UnixDomainSocketAddress;
 import java.nio.channels.Channels;
 import java.nio.channels.ServerSocketChannel;
 import java.nio.channels.SocketChannel;
-import java.nio.charset.StandardCharsets;
 import java.util.Optional;
 import java.util.Properties;
 import java.util.concurrent.ExecutionException;
@@ -17,6 +19,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import kafka.server.KafkaConfig;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.common.utils.Utils;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -27,7 +30,11 @@ public final class Member {
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
     private static final long SHUTDOWN_TIMEOUT_MS = 15_000;
 
-    private static volatile String startupReason = "Kafka is starting.";
+    /** The position of a member that waits with damaged files. */
+    private static final String DAMAGED = "damaged";
+
+    private static volatile Health.Status startupStatus = starting("Kafka is checking its files.");
+    private static volatile Backup backup;
     private static volatile Health health;
     private static volatile Applications applications;
 
@@ -38,10 +45,47 @@ public final class Member {
     public static void main(String[] arguments) {
         try {
             listen();
+            heal();
             run(awaitUsableVolume());
         } catch (Throwable error) {
             LOG.error("Kafka cannot run", error);
             Runtime.getRuntime().halt(1);
+        }
+    }
+
+    private static Health.Status starting(String reason) {
+        return new Health.Status(false, false, false, false, reason, "");
+    }
+
+    /** Keeps a member with damaged files out of the cluster. Once both peers have all data, discards the files. */
+    private static void heal() throws IOException, InterruptedException {
+        Optional<String> damaged = Cluster.SIZE > 1 && Cluster.read().path("initialized").asBoolean() ? Damage.find() : Optional.empty();
+        if (damaged.isEmpty()) {
+            return;
+        }
+
+        String reason = "The files of %s are damaged, and will be replaced when both other members are synced.".formatted(damaged.get());
+        LOG.warn(reason);
+
+        for (JsonNode cluster = Cluster.read(); !Volume.missedRecovery(cluster); cluster = Cluster.read()) {
+            int synced = 0;
+            boolean hasBestData = true;
+            for (int index = 0; index < Cluster.SIZE; index++) {
+                JsonNode peer = cluster.path("members").path(index);
+                if (index != Cluster.INDEX) {
+                    synced += peer.path("synced").asBoolean() ? 1 : 0;
+                    hasBestData &= !peer.path("has_data").asBoolean() || index > Cluster.INDEX && DAMAGED.equals(peer.path("position").asText());
+                }
+            }
+
+            if (synced == Cluster.SIZE - 1) {
+                Volume.discard();
+                return;
+            }
+
+            // A recovery can choose this member only if no intact member is left.
+            startupStatus = new Health.Status(false, false, false, hasBestData, reason, DAMAGED);
+            Thread.sleep(1000);
         }
     }
 
@@ -51,7 +95,7 @@ public final class Member {
             JsonNode cluster = Cluster.read();
             Optional<String> obstacle = Volume.obstacle(cluster);
 
-            startupReason = obstacle.orElse("Kafka is starting.");
+            startupStatus = starting(obstacle.orElse("Kafka is starting."));
             if (obstacle.isEmpty()) {
                 return cluster;
             }
@@ -87,6 +131,7 @@ public final class Member {
         Admin admin = Admin.create(adminSettings);
 
         applications = new Applications(admin);
+        backup = new Backup(broker, admin, Broker.clientSettings(recoveryNumber));
         repeat("The write probe", 2000, health::probe);
         repeat("Maintenance", 1000, new Maintenance(broker, admin)::run);
     }
@@ -135,36 +180,88 @@ public final class Member {
         });
     }
 
-    private static void serve(SocketChannel connection) {
-        try (Writer writer = Channels.newWriter(connection, StandardCharsets.UTF_8)) {
-            String request = new BufferedReader(Channels.newReader(connection, StandardCharsets.UTF_8)).readLine();
+    /** Precedes each piece of output by a line with its length, so that ask.py can tell the output from the outcome. */
+    private static final class Pieces extends FilterOutputStream {
+        Pieces(OutputStream output) {
+            super(output);
+        }
 
-            try {
-                writer.write("ok\n" + answer(request));
-            } catch (Exception error) {
-                writer.write("error\n" + describe(error));
+        @Override
+        public void write(byte[] bytes, int offset, int length) throws IOException {
+            out.write(Utils.utf8(length + "\n"));
+            out.write(bytes, offset, length);
+        }
+    }
+
+    private static void serve(SocketChannel connection) {
+        try (OutputStream output = Channels.newOutputStream(connection)) {
+            DataInputStream input = new DataInputStream(new BufferedInputStream(Channels.newInputStream(connection), 1 << 16));
+            StringBuilder request = new StringBuilder();
+            for (byte next = input.readByte(); next != '\n'; next = input.readByte()) {
+                request.append((char) next);
             }
+
+            Pieces pieces = new Pieces(output);
+            String outcome = "ok\n";
+            String text;
+            try {
+                text = answer(request.toString(), input, pieces);
+            } catch (Exception error) {
+                outcome = "error\n";
+                text = error instanceof EOFException ? "The backup is damaged or incomplete; use another backup" : describe(error);
+            }
+
+            output.write(Utils.utf8(outcome));
+            pieces.write(Utils.utf8(text));
         } catch (IOException error) {
             LOG.debug("A script ended before its answer", error);
         }
     }
 
-    private static String answer(String request) throws Exception {
+    private static String answer(String request, DataInputStream input, OutputStream output) throws Exception {
         return switch (request) {
-            case "status" -> Cluster.JSON.writeValueAsString(health == null ? new Health.Status(false, false, false, startupReason, "") : health.status());
+            case "status" -> Cluster.JSON.writeValueAsString(health == null ? startupStatus : health.status());
             case "metrics" -> health == null ? "" : health.metrics();
             case "configure" -> configure();
-            default -> throw new IllegalArgumentException("Unknown request " + request + "; use status, metrics or configure");
+            case "backup" -> {
+                started(backup).write(output);
+                yield "";
+            }
+            case "verify" -> Restore.verify(input);
+            case "restore" -> restore(input);
+            default -> throw new IllegalArgumentException("Unknown request " + request);
         };
+    }
+
+    private static <T> T started(T part) {
+        if (part == null) {
+            throw new IllegalStateException("Kafka has not started yet");
+        }
+
+        return part;
+    }
+
+    private static String restore(DataInputStream input) throws Exception {
+        synchronized (started(backup)) {
+            Restore restore = new Restore(backup.broker(), backup.admin(), backup);
+            String summary = restore.restore(input);
+
+            // The parameter `topics` may name topics that the backup lacks. The condition `Configured` reports an invalid parameter.
+            try {
+                configure();
+            } catch (Applications.InvalidParameter invalid) {
+                LOG.warn(invalid.getMessage());
+            }
+
+            restore.open();
+
+            return summary;
+        }
     }
 
     /** Synchronized, because a run continues here after the sidecar has killed its script. */
     private static synchronized String configure() throws Exception {
-        if (applications == null) {
-            throw new IllegalStateException("Kafka has not started yet");
-        }
-
-        applications.configure(Cluster.read());
+        started(applications).configure(Cluster.read());
 
         return "The accounts and parameters are applied.";
     }

@@ -24,6 +24,7 @@ import org.apache.kafka.common.utils.Utils;
 import org.apache.kafka.raft.MetadataLogConfig;
 import org.apache.kafka.raft.internals.KafkaRaftLog;
 import org.apache.kafka.server.util.KafkaScheduler;
+import org.apache.kafka.storage.internals.checkpoint.CleanShutdownFileHandler;
 
 /** The member's files, and the changes to them that must happen while Kafka is stopped. */
 public final class Volume {
@@ -32,6 +33,8 @@ public final class Volume {
 
     /** The epoch of the broker's latest registration with the controller. */
     public static final Path BROKER_EPOCH = ROOT.resolve("broker-epoch");
+    /** An offset that the metadata log has reached. */
+    static final Path METADATA_OFFSET = ROOT.resolve("metadata-offset");
     /** The number of the recovery that this volume belongs to, or 0. */
     static final Path RECOVERY_NUMBER = ROOT.resolve("recovery-number");
     /** Exists on a survivor until the survivor leads every partition. */
@@ -40,7 +43,7 @@ public final class Volume {
     static final Path COMPLETE = ROOT.resolve("complete");
 
     private static final Path IDENTITY = DATA.resolve("meta.properties");
-    private static final Path METADATA_LOG = DATA.resolve("__cluster_metadata-0");
+    static final Path METADATA_LOG = DATA.resolve("__cluster_metadata-0");
 
     private static final long MIB = 1024 * 1024;
     /** Kafka needs this many free bytes to recover its logs and to start. */
@@ -71,6 +74,23 @@ public final class Volume {
         }
 
         return Optional.empty();
+    }
+
+    /** Makes the controller treat this broker as one that may have lost data, which leads no partition until it has caught up. */
+    static void withdrawProof() throws IOException {
+        delete(DATA.resolve(CleanShutdownFileHandler.CLEAN_SHUTDOWN_FILE_NAME));
+        write(BROKER_EPOCH, "-1");
+    }
+
+    /** Makes the volume count as empty, so that the member is formatted and copies all data, as a replacement does. */
+    static void discard() throws IOException {
+        delete(COMPLETE);
+        if (isFormatted()) {
+            delete(IDENTITY);
+        }
+
+        delete(METADATA_OFFSET);
+        delete(BROKER_EPOCH);
     }
 
     static boolean isFormatted() {

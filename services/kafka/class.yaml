@@ -13,13 +13,16 @@ spec:
     - server.properties
     - simplelogger.properties
     - Applications.java
+    - Backup.java
     - Broker.java
     - CleanShutdownFileHandler.java
     - Cluster.java
+    - Damage.java
     - Health.java
     - Maintenance.java
     - Member.java
     - PasswordCheck.java
+    - Restore.java
     - TopicPolicy.java
     - Volume.java
   parameters:
@@ -57,6 +60,9 @@ spec:
       status: [python3, -IS, ask.py, status]
       configure: [python3, -IS, ask.py, configure]
       metrics: [python3, -IS, ask.py, metrics]
+      backup: [python3, -IS, ask.py, backup]
+      verify: [python3, -IS, ask.py, verify]
+      restore: [python3, -IS, ask.py, restore]
     bindings:
       KAFKA_BOOTSTRAP_SERVERS: $(HOST):9092
       KAFKA_SECURITY_PROTOCOL: SASL_PLAINTEXT

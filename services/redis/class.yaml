@@ -15,6 +15,7 @@ spec:
     keyspace_events:
       default: generic
       description: The keyspace notifications. "generic" has expirations, evictions and commands such as DEL. The others are "all" and "none"
+  single_member: true
   loss:
     data_center: All keys, if the member's data center is lost. The service is unavailable while that data center is down.
     region: All keys, if the member is in that region.
