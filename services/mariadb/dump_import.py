@@ -50,6 +50,16 @@ TABLE_COLLATION = """
 SELECT table_collation FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name = CONVERT(UNHEX(%s) USING utf8mb3)
 """
+COLUMNS = """
+SELECT column_name, character_set_name IS NULL FROM information_schema.columns
+WHERE table_schema = DATABASE() AND table_name = CONVERT(UNHEX(%s) USING utf8mb3) ORDER BY ordinal_position
+"""
+
+
+class Undeclared(Refusal):
+    """The dump may be text in another encoding than it declares. The status asks the platform for the decoded text."""
+
+    status = 65
 
 
 def database_collation(connection: pymysql.Connection) -> str:
@@ -164,9 +174,20 @@ class Loader:
         for (collation,) in query(self.connection, TABLE_COLLATION, (table.encode().hex(),)):
             self.table_collations[collation] += 1
 
+    def check_binary_values(self, statement: bytes, table: str) -> None:
+        is_binary = dict(query(self.connection, COLUMNS, (table.encode().hex(),)))
+        for column, value in dump_reader.strings(statement, list(is_binary)):
+            if is_binary.get(column) and self.dump.may_have_changed(value):
+                raise Refusal(
+                    f"Line {self.dump.line_number} has a binary value of {table}.{column}, but the file was saved as text in another "
+                    f"encoding, which changes such values; {dump_reader.DUMP_AGAIN}"
+                )
+
     def insert(self, statement, table, rows):
         self.subject = f"table {table}"
         self.expected[table] = self.expected.get(table, 0) + rows
+        if self.dump.may_have_changed(statement):
+            self.check_binary_values(statement, table)
 
         # A dump turns strict mode off, so the server only warns when it changes a value.
         execute(self.connection, "SET SESSION sql_notes = 1, note_verbosity = 'basic'")
@@ -180,6 +201,10 @@ class Loader:
             raise Refusal(f"An INSERT into table {table} is too large to check; dump with --net-buffer-length=16384")
 
 
+def explain(message: str, dump: dump_reader.Dump) -> Refusal:
+    return Undeclared(message + dump.encoding_hint()) if dump.foreign_line else Refusal(message)
+
+
 def load_dump():
     """Loads standard input, and returns the number of rows that the dump has for each table, and the database's collation."""
     dump = dump_reader.Dump(sys.stdin.buffer)
@@ -191,11 +216,11 @@ def load_dump():
             execute(connection, "COMMIT")
             loader.settle_collation()
         except Refusal as refusal:
-            raise Refusal(f"{refusal}{dump.encoding_hint()}") from refusal
+            raise explain(str(refusal), dump) from refusal
         except pymysql.MySQLError as error:
             if error.args[0] == NO_PRIMARY_KEY:
                 raise Refusal(f"The {loader.subject} has no primary key, which Galera needs; add a primary key") from error
-            raise Refusal(f"The import failed at {loader.subject}: {error.args[-1]}{dump.encoding_hint()}") from error
+            raise explain(f"The import failed at {loader.subject}: {error.args[-1]}", dump) from error
         return loader.expected, database_collation(connection)
 
 

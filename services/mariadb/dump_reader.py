@@ -2,10 +2,13 @@
 
 Everything is bytes, because a dump has binary values inside string literals. In GBK, the second byte of a character
 such as 錦 is a backslash, so text in GBK is converted to UTF-8 while it is scanned.
+
+This module guesses no encoding. If a dump is not what it declares, the platform decodes the file, and runs the import again.
 """
 
 import codecs
 import io
+import itertools
 import re
 from collections.abc import Iterator
 
@@ -14,7 +17,9 @@ from member import Refusal
 MAX_STATEMENT_BYTES = 64 << 20
 # Python's names for the character sets whose names differ. Unlike "gbk", "gb18030" converts every pair of bytes.
 CODECS = {"gbk": "gb18030", "latin1": "cp1252", "utf8mb3": "utf-8", "utf8mb4": "utf-8", "binary": "utf-8"}
-DUMP_AGAIN = "create the dump again with --result-file, and do not edit the file"
+DUMP_AGAIN = "create the dump again with --hex-blob and --result-file, and do not edit the file"
+# The first line of a dump that the platform has converted to UTF-8.
+DECODED = b"DECODED\n"
 
 
 def repeated(pattern: bytes) -> bytes:
@@ -48,7 +53,7 @@ COMMENT = rb"--(?=\s)[^\n]*+|\#[^\n]*+|/\*(?!M?!).*?\*/"
 LEADING_COMMENTS = re.compile(repeated(rb"\s++|/\*M?!999999.*?\*/|" + COMMENT), re.S)
 DELIMITER = re.compile(rb"DELIMITER[ \t]+(\S+)\s*\Z", re.I)
 INSERT = re.compile(
-    rb"(?:INSERT|REPLACE)\s+(?:DELAYED\s+)?(?:IGNORE\s+)?INTO\s+(" + NAME + rb")\s*(?:\((?:`[^`]*`|[^`)])*\)\s*)?VALUES", re.I
+    rb"(?:INSERT|REPLACE)\s+(?:DELAYED\s+)?(?:IGNORE\s+)?INTO\s+(" + NAME + rb")\s*(?:\(((?:`[^`]*`|[^`)])*)\)\s*)?VALUES", re.I
 )
 # The last lines of a complete dump, with and without comments.
 TRAILER = re.compile(rb"-- Dump completed|/\*M?!\d+ SET (?:SQL_NOTES=@OLD_SQL_NOTES|NOTE_VERBOSITY=@OLD_NOTE_VERBOSITY) \*/;")
@@ -69,7 +74,7 @@ def scanner(delimiter):
 
 
 class Dump:
-    """A dump, whose bytes have the character set that the dump declares, unless the file has a byte order mark."""
+    """A dump, whose bytes have the character set that the dump declares, unless the file is marked as UTF-8."""
 
     def __init__(self, stream: io.BufferedIOBase) -> None:
         # The loader updates the character set after each SET statement.
@@ -79,26 +84,15 @@ class Dump:
         self.foreign_line: int | None = None
 
         self.stream = stream
-        self.start = stream.read(3)
-        self.decoder: codecs.IncrementalDecoder | None = None
-        if self.start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            self.decoder = codecs.getincrementaldecoder("utf-16")()
-        elif self.start == codecs.BOM_UTF8:
-            self.decoder = codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")
-
-    def chunks(self) -> Iterator[bytes]:
-        chunk = self.start
-        try:
-            while chunk:
-                yield self.decoder.decode(chunk).encode(errors="surrogateescape") if self.decoder else chunk
-                chunk = self.stream.read(1 << 16)
-        except UnicodeError as error:
-            raise Refusal(f"The dump is not valid UTF-16 after line {self.line_number}; {DUMP_AGAIN}") from error
+        start = stream.read(len(DECODED))
+        self.is_decoded = start == DECODED
+        self.is_marked = self.is_decoded or start.startswith(codecs.BOM_UTF8)
+        self.start = b"" if self.is_decoded else start.removeprefix(codecs.BOM_UTF8)
 
     def lines(self) -> Iterator[bytes]:
         """Yields each line with its line end. A line that is too long for a statement comes in pieces."""
         line = bytearray()
-        for chunk in self.chunks():
+        for chunk in itertools.chain([self.start], iter(lambda: self.stream.read(1 << 16), b"")):
             for piece in io.BytesIO(chunk):
                 line += piece
                 if piece.endswith(b"\n") or len(line) > MAX_STATEMENT_BYTES:
@@ -109,7 +103,7 @@ class Dump:
 
     def to_scanned_form(self, line: bytes) -> bytes:
         self.line_number += 1
-        if self.decoder or line.isascii():
+        if self.is_marked or line.isascii():
             return line
         if self.charset == "gbk":
             converted = bytearray()
@@ -133,7 +127,7 @@ class Dump:
     def encode(self, statement: bytes) -> bytes:
         """Returns a statement of this dump in the character set that the server expects."""
         codec = CODECS.get(self.charset, self.charset)
-        if codec == "utf-8" or statement.isascii() or not (self.decoder or self.charset == "gbk"):
+        if codec == "utf-8" or statement.isascii() or not (self.is_marked or self.charset == "gbk"):
             return statement
         try:
             return statement.decode(errors="surrogatepass").encode(codec, "surrogateescape")
@@ -144,10 +138,11 @@ class Dump:
         """A sentence to append to a refusal, if the file's encoding may be the cause."""
         if not self.foreign_line:
             return ""
-        return (
-            f". Line {self.foreign_line} has binary data, or text that is not UTF-8; "
-            "if the file was saved in GBK, save the file as UTF-8"
-        )
+        return f". Line {self.foreign_line} has binary data, or text that is not UTF-8; if a program has changed the file, {DUMP_AGAIN}"
+
+    def may_have_changed(self, text: bytes) -> bool:
+        """Whether a conversion may have changed the bytes of `text`. An editor replaces an invalid byte by U+FFFD."""
+        return not text.isascii() if self.is_decoded else self.is_marked and "\ufffd".encode() in text
 
     def statements(self) -> Iterator[bytes]:
         """Yields each statement without its delimiter. Raises Refusal at the end if the dump is incomplete."""
@@ -194,6 +189,23 @@ class Dump:
                 "The dump may be truncated: the last line is not '-- Dump completed'. "
                 "Create the dump again, without --compact. For a complete, hand-written SQL file, append that line"
             )
+
+
+def strings(statement: bytes, columns: list[str]) -> Iterator[tuple[str, bytes]]:
+    """Yields each quoted value of an INSERT statement with the name of its column. `columns` are those of the table."""
+    insert = INSERT.match(statement)
+    names = [unquote(name) for name in re.findall(NAME, insert[2])] if insert[2] else columns
+    depth = 0
+    index = 0
+    for match in re.compile(STRING + rb"|[(),]", re.S).finditer(statement, insert.end()):
+        token = match[0]
+        depth += (token == b"(") - (token == b")")
+        if depth == 0:
+            index = 0
+        elif token == b",":
+            index += depth == 1
+        elif len(token) > 1 and index < len(names):
+            yield names[index], token
 
 
 def count_rows(statement):

@@ -37,20 +37,22 @@ OWNER = "dujiang_owner"
 class Refusal(Exception):
     """A failure whose message tells the user the cause and the remedy."""
 
+    status = 1
+
 
 def log(message):
     print(message, file=sys.stderr, flush=True)
 
 
 def run(main):
-    """Runs a script. An expected failure becomes one line on standard error, and exit code 1."""
+    """Runs a script. An expected failure becomes one line on standard error, and an exit code."""
     try:
         main()
     except (Refusal, pymysql.MySQLError, OSError) as error:
         is_server_error = isinstance(error, pymysql.MySQLError) and len(error.args) == 2
         message = "MariaDB reports error {}: {}".format(*error.args) if is_server_error else str(error)
         log(" ".join(message.split()))
-        sys.exit(1)
+        sys.exit(error.status if isinstance(error, Refusal) else 1)
 
 
 def read_json(path, default):

@@ -40,6 +40,9 @@ import member
 import server
 import volume
 
+# With this status, the import asks the platform to decode the file. The platform then marks the text.
+NOT_UTF_8 = 65
+DECODED = b"DECODED\n"
 END = "-- Dump completed\n"
 MYSQL_8_DUMP = """/*!50503 SET NAMES utf8mb4 */;
 {database}
@@ -118,10 +121,24 @@ class Import(unittest.TestCase):
     def test_reads_what_windows_saves(self) -> None:
         for charset in ["utf8mb4", "gbk"]:
             text = (NAMES_DUMP.format(charset=charset) + END).replace("\n", "\r\n")
-            forms = [text.encode(codec) for codec in ["gbk" if charset == "gbk" else "utf-8", "utf-8-sig", "utf-16"]]
-            for dump in [*forms, codecs.BOM_UTF16_BE + text.encode("utf-16-be")]:
+            for undeclared in [text.encode("utf-16"), codecs.BOM_UTF16_BE + text.encode("utf-16-be")]:
+                self.load(undeclared, status=NOT_UTF_8)
+
+            for dump in [text.encode("gbk" if charset == "gbk" else "utf-8"), text.encode("utf-8-sig"), DECODED + text.encode()]:
                 self.load(dump)
                 self.assertEqual(self.query("SELECT name FROM 客户 ORDER BY id"), (("王錦",), ("李'冰",)))
+
+    def test_binary_value_is_intact_or_refused(self) -> None:
+        def dump(value: bytes, columns: str = "") -> bytes:
+            start = f"CREATE TABLE t (id int PRIMARY KEY, name text, photo blob);\nINSERT INTO t {columns} VALUES (1,'王,(',NULL),(2,'芳',"
+            return start.encode() + value + b");\n" + END.encode()
+
+        for marked in [codecs.BOM_UTF8 + dump(b"_binary '\xcd\xf5'"), DECODED + dump(b"0xCDF5")]:
+            self.load(marked)
+            self.assertEqual(self.query("SELECT name, photo FROM t ORDER BY id"), (("王,(", None), ("芳", b"\xcd\xf5")))
+
+        for changed in [DECODED + dump("'王'".encode()), DECODED + dump(b"''", "(id, `photo`, name)"), codecs.BOM_UTF8 + dump("'\ufffd'".encode())]:
+            self.assertRegex(self.load(changed, status=1), "Line 2 has a binary value of t.photo.*--hex-blob")
 
     def test_real_dump_in_gbk_keeps_text_and_binary_values(self) -> None:
         self.load((NAMES_DUMP.format(charset="utf8mb4") + END).encode())
@@ -137,12 +154,12 @@ class Import(unittest.TestCase):
     def test_names_the_line_that_contradicts_the_declared_encoding(self) -> None:
         text = NAMES_DUMP.format(charset="utf8mb4").replace("客户", "c") + END
         for dump in [text, text.replace("錦", "芳")]:
-            self.assertIn("Line 3 has binary data, or text that is not UTF-8", self.load(dump.encode("gbk"), status=1))
+            self.assertIn("Line 3 has binary data, or text that is not UTF-8", self.load(dump.encode("gbk"), status=NOT_UTF_8))
 
         table = "CREATE TABLE t (id int PRIMARY KEY) COMMENT '客户';\n"
         for statement in [table, "CREATE FUNCTION f() RETURNS text DETERMINISTIC RETURN '客户';\n"]:
             dump = "SET NAMES utf8mb4;\nSET sql_mode = '';\n" + statement + END
-            self.assertIn("Line 3 has binary data", self.load(dump.encode("gbk"), status=1))
+            self.assertIn("Line 3 has binary data", self.load(dump.encode("gbk"), status=NOT_UTF_8))
 
     def test_limits_the_size_of_a_statement(self) -> None:
         start = b"CREATE TABLE t (id int PRIMARY KEY, v longblob);\nINSERT INTO t VALUES (1,'"
