@@ -8,7 +8,7 @@
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { isOnHost } from '../model/application';
   import { listDatabases } from '../model/database';
   import type { Resource } from '../model/resource';
@@ -18,12 +18,14 @@
   const host = $derived(resource.metadata.name);
   const age = $derived(live.status?.hosts?.[host]?.age_ms);
   const credentialProblem = $derived(live.status?.hosts?.[host]?.credential_problem);
+  const diskWeightsGap = $derived(live.status?.hosts?.[host]?.disk_weights_not_enforced);
   const databases = $derived(
     live.status ? listDatabases(live.status).filter(({ view, dc }) => view.unit.status.placement?.[dc]?.host === host) : [],
   );
 </script>
 
 {#if credentialProblem}<p><StatusLabel tone="warning">{t().rootKeys.noCertificates}</StatusLabel> {credentialProblem}</p>{/if}
+{#if diskWeightsGap}<p class="small muted">{t().instances.diskNotShared} <span>{serverText(diskWeightsGap)}</span></p>{/if}
 <Properties items={[[t().fields.last_report, age == null ? '–' : t().ago(age)]]} />
 <Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
 <InstanceTable items={live.instances.filter((instance) => isOnHost(instance, host, live.applications))} />

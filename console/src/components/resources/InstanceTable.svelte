@@ -27,6 +27,8 @@
           <p class="small muted">{t().instances.notIsolated} <span>{serverText(report.isolation.reason)}</span></p>
         {:else if report?.isolation?.state === 'enforced' && report.isolation.disk?.mechanism === 'scan'}
           <p class="small muted">{t().instances.diskScanned} <span translate="no">{report.isolation.disk.reason}</span></p>
+        {:else if report?.isolation?.state === 'delegated'}
+          <p class="small muted">{t().instances.podTraffic}</p>
         {/if}
         {#each (report?.isolation?.state === 'enforced' && report.isolation.io?.not_enforced) || [] as reason (reason)}
           <p class="small muted">{t().instances.ioNotEnforced} <span>{serverText(reason)}</span></p>

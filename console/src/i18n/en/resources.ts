@@ -207,6 +207,8 @@ export const messages = {
     worker: 'Worker',
     output: 'Output',
     ioNotEnforced: 'Traffic limit not enforced:',
+    podTraffic: 'Traffic limit not enforced: only its cluster can limit a Pod',
+    diskNotShared: 'The databases’ shares of the disk are not enforced:',
     diskScanned: 'Disk limit enforced only by a scan:',
     notIsolated: 'Isolation not enforced:',
     ready: (ready: number, total: number) => `${ready} of ${total} ready`,

@@ -206,6 +206,8 @@ export const messages = {
     worker: '后台进程',
     output: '输出',
     ioNotEnforced: '流量限额未执行：',
+    podTraffic: '流量限额未执行：Pod 只能由其集群限制',
+    diskNotShared: '各数据库的磁盘份额未执行：',
     diskScanned: '磁盘限额仅靠扫描执行：',
     notIsolated: '隔离未生效：',
     ready: (ready: number, total: number) => `${ready}/${total} 就绪`,
