@@ -2,8 +2,7 @@
 
 catalog     reads parts.toml, the list of parts
 scenarios   finds the scenario modules that a part does not use
-sources     identifies a build, and the inputs of a part, by the contents of files
-edits       finds the files that were edited while a command ran
+changes     asks Git what has changed since a part ran, and whether that affects the part
 record      keeps the latest result of each part in record.json
 inventory   asks the test binaries which tests they contain
 guides      finds the tested guides in the manual

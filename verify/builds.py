@@ -6,7 +6,6 @@ import shutil
 from . import Error
 from .inventory import BUILD_COMMANDS, SELECTION, Inventory, target_dir
 from .record import RELEASE
-from .sources import digest
 
 # The programs of a platform, the fault injector, and the stand-in for the next release.
 PROGRAMS = ["dujiang", "dujiang-launcher", "dujiang-bank", "dujiang-bank-tools", "dujiang-lists", "chaos", "examples/dujiang-next"]
@@ -60,7 +59,7 @@ class Builds:
         self.inventory = Inventory(self._root)
         self._stamps = {path: stamp(path) for path, _ in self.inventory.programs.values()}
 
-        contents = digest({str(test.binary.path): stamp(test.binary.path) for test in self.inventory.tests})
+        contents = str({str(test.binary.path): stamp(test.binary.path) for test in self.inventory.tests})
         marker = self._tests / "contents"
         if marker.exists() and marker.read_text() == contents:
             return

@@ -13,7 +13,7 @@ MINUTES_MAX = 10
 # An entry with one of these keys stands for one part per item. The values are the default prefixes of the parts' names.
 LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
 KINDS = ["tests", "command", *LISTS]
-OPTIONS = ["name", "minutes", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell", "setup"]
+OPTIONS = ["name", "minutes", "needs", "inputs", "env", "optimized", "tiers", "except", "arguments", "part_per_cell", "setup"]
 MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
 
@@ -44,8 +44,6 @@ class Part:
     minutes: float
     needs: list
     inputs: list
-    # Whether all text of the Markdown inputs matters. For most parts, only the code blocks and the tables do.
-    reads_prose: bool
     env: dict
     # Whether the part runs the programs of the release build, which DUJIANG_BUILT then names.
     is_optimized: bool
@@ -70,23 +68,22 @@ def matches(selector, test):
 
 
 class Catalog:
-    def __init__(self, root):
+    def __init__(self, root, text=None):
+        """`text` replaces the file, for the catalog of another commit."""
         try:
-            document = tomllib.loads((root / PATH).read_text())
+            document = tomllib.loads((root / PATH).read_text() if text is None else text)
         except tomllib.TOMLDecodeError as error:
             raise Error(f"{PATH}: {error}") from None
 
-        self.outside_build = document["outside_build"]
-        self.inside_build = document.get("inside_build", [])
-        self.print_build_commands = document.get("print_build_commands", ["true"])
-        self.build_command_files = document.get("build_command_files", [])
+        self.outside_product = document.get("outside_product", [])
+        self.inside_product = document.get("inside_product", [])
         self.scenario_directories = document.get("scenario_directories", {})
         self.outside_packages = document.get("outside_packages", [])
         self.inputs_by_kind = document.get("inputs", {})
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}
         self.parts = {}
 
-        for entry in document["part"]:
+        for entry in document.get("part", []):
             for part in self._expand(entry):
                 if part.name in self.parts:
                     raise Error(f"{PATH}: two parts are named {part.name}")
@@ -120,7 +117,6 @@ class Catalog:
                 minutes=entry["minutes"],
                 needs=entry.get("needs", []),
                 inputs=entry.get("inputs", []),
-                reads_prose=entry.get("reads_prose", False),
                 env=entry.get("env", {}),
                 is_optimized=entry.get("optimized", kind in LISTS),
                 tiers=entry.get("tiers", []),

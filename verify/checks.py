@@ -1,5 +1,6 @@
 """Finds what no part would verify: tests, guides, phases, rows of the fault matrix, invariants and published numbers."""
 
+import fnmatch
 import re
 import tomllib
 
@@ -10,7 +11,7 @@ from .guides import find as find_guides
 from .inventory import DEFAULT, OTHER_MARKS, TIERS, output_of
 
 
-def problems(root, catalog, record, snapshot, inventory):
+def problems(root, catalog, record, changes, inventory):
     """Returns one sentence for each problem."""
     tests = inventory.tests
     guides = find_guides(root)
@@ -25,7 +26,7 @@ def problems(root, catalog, record, snapshot, inventory):
         *check_list(catalog, "rows", output_of([chaos, "--list"]).splitlines()),
         *check_invariants(catalog, invariants.cited_tests(root, tests)),
         *check_measurements(root, catalog, record),
-        *(check_inputs(catalog, snapshot) if snapshot else []),
+        *(check_inputs(catalog, changes.files("--cached")) if changes else []),
     ]
 
 
@@ -101,9 +102,10 @@ def check_measurements(root, catalog, record):
             yield f"{page}: the number {text} differs from the record of {part}; run `scripts/verify report`"
 
 
-def check_inputs(catalog, snapshot):
-    """After a file has moved, its old pattern would no longer invalidate the results that depend on the file."""
+def check_inputs(catalog, files):
+    """After a file has moved, its old pattern would no longer make the parts that read the file run again."""
     patterns = [pattern for owner in [*catalog.parts.values(), *catalog.needs.values()] for pattern in owner.inputs]
-    patterns += [pattern for inputs in [catalog.inside_build, *catalog.inputs_by_kind.values()] for pattern in inputs]
-    for pattern in snapshot.unmatched(sorted(set(patterns))):
-        yield f"the input {pattern} in {PATH} matches no file"
+    patterns += [pattern for inputs in [catalog.inside_product, *catalog.inputs_by_kind.values()] for pattern in inputs]
+    for pattern in sorted(set(patterns)):
+        if not fnmatch.filter(files, pattern):
+            yield f"the input {pattern} in {PATH} matches no file"

@@ -12,11 +12,10 @@ from collections import Counter
 
 from . import Error, checks, environment, invariants, measurements, pages, session
 from .catalog import Catalog
-from .edits import BuildEdits
+from .changes import EARLIER, Changes
 from .inventory import BUILD_COMMANDS, DEFAULT, TIERS, Inventory
 from .processes import Interrupted
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE, Record
-from .sources import Snapshot
 from .tiers import TierRun
 
 EXIT_PASSED = 0
@@ -50,18 +49,15 @@ def parse(arguments):
 
     patterns = {"nargs": "*", "metavar": "PART", "help": "a name such as guide/backup, a group such as guide, or a pattern"}
 
-    command = add(run, "run the parts that have failed, or have not run on the present sources")
+    command = add(run, "run the parts that have failed, have not run, or are affected by a change; a named part also runs after any change of the product")
     command.add_argument("parts", **patterns)
     command.add_argument("--budget", type=duration_s, default=float("inf"), help="start no part that would end later; for example 60m")
     command.add_argument("--debug", action="store_true", help="use the debug build; the results never count for a release")
     command.add_argument("--force", action="store_true", help="also run the parts that have passed, and keep the order of verify/parts.toml")
 
-    command = add(status, "compare the record with the sources, without compiling")
+    command = add(status, "show on which commit each part has passed, and what has changed since; compiles nothing")
     command.add_argument("parts", **patterns)
     command.add_argument("--brief", action="store_true", help="do not list the parts")
-
-    command = add(release, "run a command that builds a release, if the record is complete; fail if a source file is edited meanwhile")
-    command.add_argument("command", nargs="+", metavar="ARGUMENT", help="the command and its arguments, after --")
 
     command = add(test, "run one tier of tests without nextest, and record nothing")
     command.add_argument("substring", nargs="?", default="", help="only the tests whose name contains this")
@@ -95,11 +91,20 @@ def summarize(counts):
     return EXIT_FAILED if counts[FAILED] else EXIT_NOT_RUN if counts[NOT_RUN] else EXIT_PASSED
 
 
-def release_status(root, catalog, record, snapshot):
-    """The exit status once every part has passed. A release also needs the recorded numbers and pages, and the verified flags."""
-    problems = measurements.unverified(root, record, dict.fromkeys(catalog.parts, PASSED))
-    problems += [f"{page} differs from the record; run `make verify`" for page in pages.outdated(root, catalog, record, snapshot)]
-    problems += [f"{name} would change the compiled code; unset the variable" for name in environment.compiler_overrides()]
+def conclude(root, catalog, record, standings, is_selection):
+    """Prints the totals, and returns the exit status. A pass on an earlier commit stands, unless the user has named the part."""
+    counts = Counter(standings.values())
+    earlier = counts.pop(EARLIER, 0)
+    counts[NOT_RUN if is_selection else PASSED] += earlier
+    exit_status = summarize(counts)
+    if earlier and not is_selection:
+        print(f"The product has changed since {earlier} of these passes; see `scripts/verify status`. To repeat a part, name it in PARTS.")
+    if exit_status or is_selection:
+        return exit_status
+
+    # A release also needs the recorded numbers and pages.
+    problems = measurements.unverified(root, record)
+    problems += [f"{page} differs from the record; run `make verify`" for page in pages.outdated(root, catalog, record)]
     for problem in problems:
         print(f"not verified: {problem}")
     return EXIT_NOT_RUN if problems else EXIT_PASSED
@@ -108,68 +113,51 @@ def release_status(root, catalog, record, snapshot):
 def run(root, catalog, options):
     parts = catalog.select(options.parts)
     profile = DEBUG if options.debug else RELEASE
+    is_selection = bool(options.parts) or options.debug
+
+    def find_standings():
+        changes = Changes(root, catalog)
+        return {part.name: changes.standing(part, record.latest(part.name, profile))[0] for part in parts}
+
     with session.exclusive(root):
         record = Record(root)
-        current = session.Session(root, catalog, record, profile, options.budget)
-        current.run(parts, options.force)
+        standings = find_standings()
+        settled = [PASSED] if is_selection else [PASSED, EARLIER]
+        due = session.in_order([part for part in parts if standings[part.name] not in settled], record, profile)
 
-    # The present sources decide, because a pass no longer counts if they were edited during the session.
-    snapshot = Snapshot(root, catalog)
-    outcomes = {part.name: record.outcome(part, snapshot, profile) for part in parts}
-    for name, outcome in current.outcomes.items():
-        if outcome != PASSED:
-            outcomes[name] = outcome
-    for name in [name for name, outcome in outcomes.items() if outcome == FAILED]:
+        current = session.Session(root, catalog, record, profile, options.budget)
+        # A forced run keeps the catalog's order, so that a row of the fault matrix inherits the same platform as in a first run.
+        current.run(parts if options.force else due)
+
+    # Named parts may be tried with uncommitted changes. Otherwise, only a pass that counts for a release is a success.
+    standings = find_standings()
+    standings |= {name: outcome for name, outcome in current.outcomes.items() if is_selection or outcome != PASSED}
+    for name in [name for name, standing in standings.items() if standing == FAILED]:
         print(f"FAILED   {name}")
 
-    exit_status = summarize(Counter(outcomes.values()))
+    exit_status = conclude(root, catalog, record, standings, is_selection)
     if options.debug:
         print("These results are from the debug build, and do not count for a release.")
-    if options.parts:
-        return exit_status
-    if options.debug:
-        return exit_status or EXIT_NOT_RUN
-    return exit_status or release_status(root, catalog, record, snapshot)
+    return exit_status or (EXIT_NOT_RUN if options.debug and not options.parts else EXIT_PASSED)
 
 
 def status(root, catalog, options):
     record = Record(root)
-    snapshot = Snapshot(root, catalog)
-    outcomes = {part.name: record.outcome(part, snapshot) for part in catalog.select(options.parts)}
+    changes = Changes(root, catalog)
 
-    for name, outcome in outcomes.items():
-        latest = record.latest(name)
-        remark = ""
-        if latest and latest.outcome != outcome:
-            remark = f"{latest.outcome} on earlier sources, at {latest.commit}"
-        elif latest:
-            remark = latest.reason
+    standings = {}
+    for part in catalog.select(options.parts):
+        standings[part.name], remark = changes.standing(part, record.latest(part.name))
         if not options.brief:
-            print(f"{outcome:<8} {name:<64} {remark}".rstrip())
+            print(f"{standings[part.name]:<8} {part.name:<64} {remark}".rstrip())
 
-    if (complete := record.last_complete) and complete.build != snapshot.build:
-        print(f"The last complete run was on another build, {complete.build}, at {complete.commit}")
+    for commit, count in Counter(record.latest(name).commit for name, standing in standings.items() if standing == EARLIER).items():
+        print(f"{count} passed at {commit}. These files of the product have changed since:")
+        for name in sorted(changes.of_product(changes.since(commit))):
+            print(f"  {name}")
 
-    print(f"Build {snapshot.build}: ", end="")
-    exit_status = summarize(Counter(outcomes.values()))
-    if options.parts:
-        return exit_status
-    return exit_status or release_status(root, catalog, record, snapshot)
-
-
-def release(root, catalog, options):
-    with session.exclusive(root), BuildEdits(root, catalog) as edits:
-        if exit_status := status(root, catalog, parse(["status", "--brief"])):
-            print("hint: run `make verify`. For an unverified package, run `make release` and then scripts/package", file=sys.stderr)
-            return exit_status
-
-        sys.stdout.flush()
-        if subprocess.run(options.command, cwd=root, env=environment.without_make_options()).returncode:
-            raise Error(f"the build failed: {' '.join(options.command)}")
-
-    if edits.paths:
-        raise Error(f"{min(edits.paths)} changed during the build, so the release may not match the record; run this again")
-    return EXIT_PASSED
+    print(f"Commit {changes.head}: ", end="")
+    return conclude(root, catalog, record, standings, bool(options.parts))
 
 
 def build_tests(root):
@@ -181,8 +169,8 @@ def build_tests(root):
 
 def find_problems(root, catalog, inventory):
     # An unpacked source archive can run its tests, but has no list of files against which to check the inputs.
-    snapshot = Snapshot(root, catalog) if (root / ".git").exists() else None
-    return checks.problems(root, catalog, Record(root), snapshot, inventory)
+    changes = Changes(root, catalog) if (root / ".git").exists() else None
+    return checks.problems(root, catalog, Record(root), changes, inventory)
 
 
 def test(root, catalog, options):
@@ -243,5 +231,5 @@ def report(root, catalog, _):
         record = Record(root)
         record.invariants = invariants.parts_by_invariant(root, catalog, build_tests(root).tests)
         record.save(catalog)
-        pages.write(root, catalog, record, Snapshot(root, catalog))
+        pages.write(root, catalog, record)
     return EXIT_PASSED

@@ -15,21 +15,13 @@ TEST_OVERRIDE = re.compile(
     r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|SEED|UPDATE"
 )
 # Through these variables, `make verify` would pass its options, such as --ignore-errors, to the Make that builds the programs.
-# Make also exports ARCH from its command line. The record describes the sources, whichever architecture is being packaged.
+# Make also exports ARCH from its command line, but the parts run on this machine.
 MAKE_OPTIONS = ["MAKEFLAGS", "GNUMAKEFLAGS", "MAKEOVERRIDES", "MAKELEVEL", "ARCH"]
-
-
-def compiler_overrides():
-    return sorted(filter(COMPILER_OVERRIDE.fullmatch, os.environ))
-
-
-def without_make_options():
-    return {name: value for name, value in os.environ.items() if name not in MAKE_OPTIONS}
 
 
 def remove_overrides():
     """Removes the overrides from this process, and returns their names. A part sets its own variables in parts.toml."""
-    names = compiler_overrides() + sorted(filter(TEST_OVERRIDE.fullmatch, os.environ))
+    names = sorted(name for name in os.environ if COMPILER_OVERRIDE.fullmatch(name) or TEST_OVERRIDE.fullmatch(name))
     for name in names + MAKE_OPTIONS:
         os.environ.pop(name, None)
     return names

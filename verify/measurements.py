@@ -51,18 +51,15 @@ def publish(root, record):
         files.replace(root / page, MARK.sub(replace, (root / page).read_text()))
 
 
-def unverified(root, record, outcomes):
-    """Describes each published number that does not come from a pass on the present sources. A release must have none.
-
-    `outcomes` maps the name of each part to its outcome on the present sources.
-    """
+def unverified(root, record):
+    """Describes each published number that does not come from a pass on a commit. A release must have none."""
 
     def is_unverified(mark):
         _, part, measurement, text = mark
-        return outcomes.get(part) != PASSED or recorded(record, part, measurement) != text
+        return record.outcome(part) != PASSED or recorded(record, part, measurement) != text
 
     problems = [
-        f"{page}: {part} has not recorded the published {', '.join(names)} on these sources"
+        f"{page}: {part} has not recorded the published {', '.join(names)}"
         for (page, part), names in by_part(filter(is_unverified, marks(root))).items()
     ]
 

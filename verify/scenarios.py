@@ -1,7 +1,7 @@
 """Finds the scenario modules, and the Python scripts, that a part does not use.
 
 The whole-platform scenarios are modules of one test binary, and together they run for hours. Without this analysis, an edit of
-one scenario would invalidate the results of all scenarios. A false match only invalidates a result without need, so every
+one scenario would make all scenarios run again. A false match only repeats a part without need, so every
 doubtful mention counts as a use.
 """
 

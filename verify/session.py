@@ -5,24 +5,22 @@ import fcntl
 import os
 import platform
 import time
-from fnmatch import fnmatchcase
 
 from . import Error, environment, invariants, measurements, pages
 from .builds import Builds
-from .edits import BuildEdits, Edits
+from .changes import Changes, abridged, matching
 from .execution import Executor
 from .inventory import target_dir
 from .processes import Supervisor
 from .record import FAILED, NOT_RUN, PASSED, Result
-from .sources import Snapshot
 
 LOG_TAIL_LINES = 15
 
 
-def pending(parts, record, snapshot, profile):
-    """The parts without a current pass, in the order that finds defects soonest.
+def in_order(parts, record, profile):
+    """The parts in the order that finds defects soonest.
 
-    Failed parts come first, then parts that have never run, then parts that passed on other sources, oldest first. Fixes
+    Failed parts come first, then parts that have never run, then parts that passed on an earlier commit, oldest first. Fixes
     between sessions therefore do not keep the end of the list from ever running. The phases of a package proof share their
     containers, so they stay in their order, and all have the priority of the most urgent phase.
     """
@@ -36,10 +34,9 @@ def pending(parts, record, snapshot, profile):
     def shared_priority(part):
         if part.kind != "phases":
             return priority(part)
-        return min(priority(other) for other in remaining if other.kind == "phases" and other.arguments == part.arguments)
+        return min(priority(other) for other in parts if other.kind == "phases" and other.arguments == part.arguments)
 
-    remaining = [part for part in parts if record.outcome(part, snapshot, profile) != PASSED]
-    return sorted(remaining, key=shared_priority)
+    return sorted(parts, key=shared_priority)
 
 
 def describe_machine():
@@ -65,18 +62,18 @@ class Session:
         self._builds = Builds(root, self._supervisor, profile)
         self._executor = Executor(root, self._supervisor, self._builds, profile)
 
-        self.snapshot = Snapshot(root, catalog)
+        # The work tree before and after the build.
+        self._compiled_from = [Changes(root, catalog)]
+        self._commit = self._compiled_from[0].head
         # The outcome of each part that this session has attempted.
         self.outcomes = {}
 
-    def run(self, parts, is_forced):
+    def run(self, parts):
         """Raises Interrupted after a signal. The results up to then are in the record."""
-        # A forced run keeps the catalog's order, so that a row of the fault matrix inherits the same platform as in a first run.
-        if not is_forced:
-            parts = pending(parts, self._record, self.snapshot, self._profile)
-
         minutes = sum(map(self._estimate_s, parts)) / 60
-        print(f"Build {self.snapshot.build} ({self._profile}): {len(parts)} parts to run, about {minutes:.0f} min", flush=True)
+        print(f"Commit {self._commit} ({self._profile}): {len(parts)} parts to run, about {minutes:.0f} min", flush=True)
+        if uncommitted := {name for part in parts for name in self._compiled_from[0].touching(part, self._commit)}:
+            print(f"warning: a pass with uncommitted changes does not count for a release; commit {abridged(uncommitted)}", flush=True)
 
         try:
             parts = [part for part in parts if self._has_needs(part)]
@@ -88,9 +85,8 @@ class Session:
                     self._run_part(part)
         finally:
             self._executor.clean_up()
-            self._record.update_last_complete(self._catalog, self.snapshot)
             self._record.save(self._catalog)
-            pages.write(self._root, self._catalog, self._record, Snapshot(self._root, self._catalog))
+            pages.write(self._root, self._catalog, self._record)
 
     def _estimate_s(self, part):
         latest = self._record.latest(part.name, self._profile)
@@ -113,22 +109,14 @@ class Session:
         return True
 
     def _build(self, parts):
-        with BuildEdits(self._root, self._catalog) as edits:
-            self._builds.prepare(parts)
-
-        if changed := sorted({name for part in parts for name in self._changes(part, edits)}):
-            raise Error(f"{changed[0]} changed during the build, so the binaries may not match the sources; run this again")
+        self._builds.prepare(parts)
+        self._compiled_from.append(Changes(self._root, self._catalog))
 
         if self._builds.inventory:
             self._record.invariants = invariants.parts_by_invariant(self._root, self._catalog, self._builds.inventory.tests)
 
     def _run_part(self, part):
-        with Edits(self._root, self._catalog) as edits:
-            result = self._changed_input(part, self.snapshot.changes(edits.before, part)) or self._executor.run(part)
-
-        # An edit never hides a failure, because the failing part may itself have written the file.
-        if result.outcome != FAILED:
-            result = self._changed_input(part, self._changes(part, edits)) or result
+        result = self._executor.run(part)
         self._add(part, result)
 
         print(f"    {result.outcome} in {result.seconds} s{': ' if result.reason else ''}{result.reason}", flush=True)
@@ -138,30 +126,22 @@ class Session:
                 print(f"    | {line[:200]}")
             print(f"    The whole output is in {log}", flush=True)
 
-    def _changes(self, part, edits):
-        """The part's inputs that differ from this session's snapshot, or that were edited meanwhile."""
-        return self.snapshot.changes(edits.before, part) + edits.affecting(part)
-
-    def _changed_input(self, part, changed):
-        """Returns a result of `not run` if the part may read one of the `changed` files, or else None.
-
-        Rust files may be edited during a session, because its binaries are copies. The exception is a Rust file that the part's
-        `inputs` name. Such a file is read from the work tree, as scripts and data are.
-        """
-
-        def is_only_compiled(name):
-            return name.endswith(".rs") and not any(fnmatchcase(name, pattern) for pattern in part.inputs)
-
+    def _is_modified(self, part):
+        """Whether the part may have used a file that differs from this session's commit."""
+        edited = Changes(self._root, self._catalog).touching(part, self._commit)
+        # The binaries are copies, so Rust files may be edited after the build, unless the part reads them as inputs.
         if part.kind == "tests" or part.is_optimized:
-            changed = [name for name in changed if not is_only_compiled(name)]
-        return Result(NOT_RUN, f"{changed[0]} changed during the session") if changed else None
+            edited -= matching(edited, ["*.rs"]) - matching(edited, part.inputs)
+        return bool(edited) or any(state.touching(part, self._commit) for state in self._compiled_from)
 
     def _add(self, part, result):
         result.date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         result.machine = self._machine
-        result.commit = self.snapshot.commit(part)
-        result.build = self.snapshot.build
-        result.fingerprint = self.snapshot.fingerprint(part)
+        result.commit = self._commit + ("+" if self._is_modified(part) else "")
+
+        previous = self._record.latest(part.name, self._profile)
+        if previous and previous.is_of_a_commit() and not self._compiled_from[0].touching(part, previous.commit):
+            result.earlier_failures = previous.earlier_failures + (previous.outcome == FAILED)
 
         self.outcomes[part.name] = result.outcome
         self._record.add(part.name, self._profile, result)

@@ -9,15 +9,13 @@ import time
 import unittest
 from pathlib import Path
 
-from verify import environment
-
 ROOT = Path(__file__).resolve().parents[2]
 MAIN = "import pathlib, sys; from verify import cli; sys.exit(cli.main(pathlib.Path.cwd(), sys.argv[1:]))"
 HEADER = """
-outside_build = ["*.md", "docs/*", "scripts/*", "tests/*", "verify/*"]
-inside_build = ["docs/runbooks/*.md"]
-print_build_commands = ["cat", "scripts/flags"]
-build_command_files = ["scripts/flags"]
+outside_product = ["*.md", "docs/*", "scripts/*", "tests/*", "*/tests/*", "verify/*"]
+inside_product = ["docs/runbooks/*.md"]
+[inputs]
+all = ["Cargo.lock"]
 [needs]
 absent = { probe = "false" }
 uninstallable = { install = "false" }
@@ -38,7 +36,6 @@ class RepositoryTest(unittest.TestCase):
         self.write(".gitignore", "/target\n")
         self.write("README.md", "# Example\n")
         self.write("src/main.rs", "fn main() {}\n")
-        self.write("scripts/flags", "--release\n")
         self.write("docs/reference/invariants.md", "")
         self.write("verify/fault-matrix.template", (ROOT / "verify/fault-matrix.template").read_text())
         self.git("init")
@@ -50,7 +47,7 @@ class RepositoryTest(unittest.TestCase):
 
     def commit(self):
         self.git("add", ".")
-        self.git("commit", "--message", "Change")
+        self.git("commit", "--allow-empty", "--message", "Change")
 
     def write(self, name, text):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -61,10 +58,10 @@ class RepositoryTest(unittest.TestCase):
 
     def declare(self, *parts):
         self.write("verify/parts.toml", HEADER + "".join(parts))
+        self.commit()
 
     def start(self, *arguments, prelude=""):
-        unwanted = ["CARGO_TARGET_DIR", *environment.compiler_overrides()]
-        env = {name: value for name, value in os.environ.items() if name not in unwanted} | {"PYTHONPATH": str(ROOT)}
+        env = {name: value for name, value in os.environ.items() if name != "CARGO_TARGET_DIR"} | {"PYTHONPATH": str(ROOT)}
         command = [sys.executable, "-B", "-c", prelude + MAIN, *arguments]
         return subprocess.Popen(command, cwd=self.root, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 

@@ -5,7 +5,6 @@ from pathlib import Path
 from verify import Error, checks, execution, invariants, inventory
 from verify.catalog import Catalog
 from verify.scenarios import Scenarios
-from verify.sources import Snapshot
 
 from .repository import RepositoryTest
 
@@ -64,24 +63,6 @@ class Checks(RepositoryTest):
         for old, new in [("minutes = 1", "minutes = 11"), ("tiers", "tier"), ("minutes", 'needs = ["rot"]\nminutes')]:
             with self.subTest(new), self.assertRaises(Error):
                 self.catalog(PART.replace(old, new))
-
-    def test_tests_depend_on_their_package_and_on_the_libraries_that_it_uses(self):
-        catalog = self.catalog(PART)
-        self.write("tests/sim/Cargo.toml", '[package]\nname = "sim"\n[dev-dependencies]\nharness.workspace = true\n')
-        self.write("tests/harness/Cargo.toml", '[package]\nname = "harness"\n')
-        self.write("tests/lab/Cargo.toml", '[package]\nname = "lab"\n')
-        self.write("tests/sim/tests/main.rs", 'const SCHEMA: &str = include_str!("../../lab/schema.sql");\n')
-
-        for name, is_input in [
-            ("tests/sim/tests/seeds.rs", True),
-            ("tests/harness/src/lib.rs", True),
-            ("tests/harness/tests/it.rs", False),
-            ("tests/lab/src/lib.rs", False),
-            ("tests/lab/schema.sql", True),
-        ]:
-            before = Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"])
-            self.write(name, "")
-            self.assertEqual(Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"]) != before, is_input, name)
 
     def test_scenarios_depend_only_on_the_modules_that_they_use(self):
         self.write("it/all/mod.rs", "mod archive;\nmod backups;\nmod moves;\nmod support;\n")

@@ -24,6 +24,7 @@ class Phases(RepositoryTest):
         for name, text in [("scripts/install-deps", "#!/bin/sh\n"), (PACKAGE_PROOF, PROOF)]:
             self.write(name, text)
             (self.root / name).chmod(0o755)
+        self.commit()
 
     def test_phases_with_other_arguments_get_their_own_containers(self):
         self.declare_phases('phases = ["install"]', 'name = "previous"\nphases = ["install", "upgrade"]\narguments = ["--from-previous"]')
@@ -36,7 +37,8 @@ class Phases(RepositoryTest):
         self.take_ran()
 
         self.declare_phases('phases = ["install", "upgrade", "restore"]')
-        self.write("product.rs", "changed")
+        self.write("Cargo.lock", "changed")
+        self.commit()
         self.verify(0, "run")
         self.assertEqual(self.take_ran(), ["install", "upgrade", "restore", "destroy"])
 

@@ -4,7 +4,6 @@ from bench.comparison import Comparison, Sample, Series, at_most
 from verify import measurements, pages
 from verify.catalog import Catalog
 from verify.record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE, Record, Result
-from verify.sources import Snapshot
 
 from .repository import ROOT, RepositoryTest, command_part
 
@@ -28,26 +27,25 @@ class AllPages(RepositoryTest):
             self.write(page, measurements.without_values((ROOT / page).read_text()))
 
         catalog = Catalog(self.root)
-        snapshot = Snapshot(self.root, catalog)
         record = Record(self.root)
         record.invariants = {"Holds": ["lab/drills"], "Broken": ["lab/drills", "lab/soak"], "Unknown": ["lab/random-faults"]}
 
         def add(name, outcome, profile=RELEASE, **details):
-            origin = {"commit": "0123abcd", "date": "2026-01-02T03:04:05Z", "fingerprint": snapshot.fingerprint(catalog.parts[name])}
+            origin = {"commit": "0123abcd", "date": "2026-01-02T03:04:05Z"}
             record.add(name, profile, Result(outcome, **origin | details))
 
         add("bench/failover", PASSED, **benchmark_report())
         add("bench/move-loaded", FAILED, reason="timed out", **benchmark_report())
         add("lab/drills", PASSED, measurements={"move": "0.4 s"}, notes=["two rounds"])
-        add("lab/random-faults", PASSED, fingerprint="of earlier sources")
+        add("lab/random-faults", PASSED, commit="0123abcd+")
         add("lab/soak", FAILED, reason="exit status 1")
         add("debug", PASSED, DEBUG)
         add("absent", NOT_RUN, reason="needs root")
         add("matrix/full-disk", FAILED, measurements={"idle": "ok, 2 s", "under load": "lost"}, notes=["under load: no cure"])
-        add("matrix/slow-disk", PASSED, measurements={"idle": "ok, 1 s"}, fingerprint="of earlier sources")
+        add("matrix/slow-disk", PASSED, measurements={"idle": "ok, 1 s"}, commit="0123abcd+")
         add("matrix/hostile-tenant/idle", PASSED, measurements={"idle": "ok"})
         add("matrix/hostile-tenant/mid-move", PASSED, measurements={"mid-move": "ok, 3 s"})
-        pages.write(self.root, catalog, record, snapshot)
+        pages.write(self.root, catalog, record)
 
     def assert_has(self, page, *texts):
         for text in texts:
@@ -56,10 +54,11 @@ class AllPages(RepositoryTest):
     def test_verification_shows_each_outcome(self):
         self.assert_has(
             pages.VERIFICATION,
-            "is **incomplete**: 4 of 15 parts passed, 3 failed, and 8 have not run",
+            "Of 15 parts, 4 passed, 3 failed, and 8 have not run",
+            "| 0123abcd | 2026-01-02 | 4 | 3 | 0 |",
             "| `bench/failover` |  | passed | 0123abcd, release, 2026-01-02 |",
             "| `bench/move-loaded` |  | **failed** |",
-            "| `lab/random-faults` |  | not run; passed on earlier sources |",
+            "| `lab/random-faults` |  | not run; passed with uncommitted changes |",
             "| `debug` |  | not run; passed on a debug build |",
             "| needs root |",
             "| Holds | `lab/drills` | passed |",
@@ -71,7 +70,7 @@ class AllPages(RepositoryTest):
         self.assert_has(
             pages.MATRIX,
             "| full disk | ok, 2 s | lost | - | - | - | **failed** |",
-            "| slow disk | ok, 1 s | - | - | - | - | not run; passed on earlier sources |",
+            "| slow disk | ok, 1 s | - | - | - | - | not run; passed with uncommitted changes |",
             "| power cut | - | - | - | - | - | not run | never |",
             "| hostile tenant | ok | - | ok, 3 s | - | - | not run | never |",
             "* full disk, under load: no cure",
@@ -86,45 +85,3 @@ class AllPages(RepositoryTest):
         self.assert_has("README.zh.md", "bench/failover verdict_zh -->达成<")
         self.assert_has(pages.VERIFICATION, "**Not verified.** README.md: bench/move-loaded has not recorded")
         self.assertNotIn("bench/failover has not recorded", self.read(pages.VERIFICATION))
-
-
-class LastCompleteRun(RepositoryTest):
-    def setUp(self):
-        super().setUp()
-        self.declare(command_part("a", "true"), command_part("b", "[ ! -e target/broken ]"))
-        self.commit()
-
-    def test_outlasts_a_change_but_permits_no_release(self):
-        self.verify(3, "run", "--debug")
-        self.verify(0, "run", "a")
-        self.assertIsNone(Record(self.root).last_complete)
-
-        self.verify(0, "run")
-        claim = f"All 2 parts passed on build `{self.result('a')['build']}`"
-        self.assertIn(claim, self.read(pages.VERIFICATION))
-
-        self.write("src/main.rs", "fn main() { todo!() }\n")
-        self.verify(0, "run", "a")
-        for text in [claim, "is **incomplete**", "The product has changed since that run"]:
-            self.assertIn(text, self.read(pages.VERIFICATION))
-        self.verify(3, "release", "true")
-
-    def test_hides_no_failure_on_its_build(self):
-        self.verify(0, "run")
-        self.write("target/broken", "")
-        self.verify(1, "run", "--force")
-        mark = "Failed attempts of `b` on that build: 1"
-        self.assertIn(mark, self.read(pages.VERIFICATION))
-
-        self.declare(command_part("a", "true"))
-        self.verify(0, "run")
-        self.assertIn(mark, self.read(pages.VERIFICATION))
-
-    def test_change_of_a_part_keeps_its_failures(self):
-        self.write("target/broken", "")
-        self.verify(1, "run")
-
-        self.declare(command_part("b", "true"))
-        self.commit()
-        self.verify(0, "run")
-        self.assertEqual(Record(self.root).last_complete.failures, {"b": 1})

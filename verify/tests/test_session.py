@@ -24,7 +24,7 @@ class Outcomes(RepositoryTest):
         self.assertEqual(self.take_ran(), ["b"])
         self.verify(0, "status")
         self.assertIn("passed, **after 1 failed**", self.read("docs/reference/verification.md"))
-        self.assertIn("is **complete**", self.read("docs/reference/verification.md"))
+        self.assertIn("Of 3 parts, 3 passed", self.read("docs/reference/verification.md"))
 
     def test_missing_need_or_skipped_test_is_not_a_pass(self):
         self.declare(
@@ -85,11 +85,11 @@ class Outcomes(RepositoryTest):
         self.verify(0, "run")
         self.assertIn("gap_s -->2.5<!-- end --> s |", self.read("README.md"))
 
-        self.write("src/main.rs", "// fix\n")
-        self.verify(3, "run", "--budget", "0s")
+        self.write("src/main.rs", "// uncommitted\n")
+        self.verify(0, "run", "bench")
         self.assertIn("**Not verified.** README.md: bench/gap", self.read("docs/reference/verification.md"))
 
-    def test_release_needs_an_intact_record_its_pages_and_the_verified_flags(self):
+    def test_status_needs_an_intact_record_and_its_pages(self):
         self.declare(command_part("a", "true"))
         self.verify(0, "run")
         record = self.read("verify/record.json")
@@ -99,9 +99,6 @@ class Outcomes(RepositoryTest):
             self.assertIn("verify/record.json is damaged", self.verify(2, "status"))
 
         self.write("verify/record.json", record)
-        flags = "import os; os.environ['RUSTFLAGS'] = '-Cpanic=abort'; "
-        self.assertIn("RUSTFLAGS would change the compiled code", self.verify(3, "status", prelude=flags))
-
         self.write("docs/reference/verification.md", "All is well.\n")
         self.assertIn("verification.md differs from the record", self.verify(3, "status"))
 
@@ -143,73 +140,3 @@ class Processes(RepositoryTest):
 
         self.verify(0, "run")
         self.assertEqual(self.take_ran(), ["b", "c"])
-
-
-class Builds(RepositoryTest):
-    def test_only_the_build_and_a_parts_own_inputs_invalidate_it(self):
-        self.write("docs/guide.md", "Some prose.\n```sh\ntrue\n```\n")
-        self.declare(command_part("a", "true"), command_part("b", "true", inputs=["docs/guide.md"]))
-        self.verify(0, "run")
-        self.take_ran()
-
-        self.write("docs/guide.md", "Better prose.\n\n```sh\ntrue\n```\nMore.\n")
-        self.write("docs/new.md", "A new page.\n")
-        self.commit()
-        self.verify(0, "status")
-
-        self.write("docs/guide.md", "Better prose.\n```sh\nfalse\n```\n")
-        self.verify(0, "run")
-        self.assertEqual(self.take_ran(), ["b"])
-
-        self.write("src/new.rs", "")
-        self.assertIn("passed on earlier sources", self.verify(3, "status"))
-        self.verify(0, "run")
-        self.assertEqual(self.take_ran(), ["a", "b"])
-        self.assertRegex(self.result("a")["commit"], r"^[0-9a-f]{8}\+$")
-
-    def test_embedded_prose_and_compiler_flags_belong_to_the_build(self):
-        self.declare(command_part("a", "true"), command_part("links", "true", inputs=["*.md"], reads_prose=True))
-        self.verify(0, "run")
-        self.take_ran()
-
-        for name, invalidated in [("README.md", ["links"]), ("docs/runbooks/Full.md", ["a", "links"]), ("scripts/flags", ["a", "links"])]:
-            self.write(name, "Other words.\n")
-            self.verify(0, "run")
-            self.assertCountEqual(self.take_ran(), invalidated, name)
-
-    def test_text_that_a_run_generates_invalidates_no_part(self):
-        report = """cp target/result.json "$VERIFY_RESULT" """
-        # This part passes only if the number was published before the end of the session.
-        site = command_part("site", "grep -q '>2.5<' README.md", inputs=["*.md", "verify/*"])
-        self.declare(command_part("bench/gap", report, inputs=["README.md"]), site)
-        self.write("README.md", README.format("<!-- measurement bench/gap gap_s -->–<!-- end -->"))
-        self.write("target/result.json", '{"measurements": {"gap_s": "2.5"}}')
-        self.verify(0, "run")
-        self.assertIn("is **complete**", self.read("docs/reference/verification.md"))
-
-        self.write("target/result.json", '{"measurements": {"gap_s": "3.5"}}')
-        self.verify(0, "run", "--force", "bench")
-        self.assertIn("gap_s -->3.5<!-- end --> s |", self.read("README.md"))
-        self.verify(0, "status")
-
-        # The rest of the row is still an input.
-        self.write("README.md", self.read("README.md").replace("| Gap |", "| Pause |"))
-        self.assertIn("0 passed, 0 failed, 2 not run", self.verify(3, "status"))
-
-    def test_after_a_fix_failed_and_new_parts_precede_earlier_passes(self):
-        self.declare(command_part("passed", "true"), command_part("new", "true"), command_part("failed", "grep fix src/main.rs"))
-        self.verify(1, "run", "passed", "failed")
-        self.take_ran()
-
-        self.write("src/main.rs", "// fix\n")
-        self.verify(0, "run")
-        self.assertEqual(self.take_ran(), ["failed", "new", "passed"])
-
-    def test_another_clone_accepts_the_committed_record(self):
-        self.declare(command_part("a", "true"))
-        self.verify(0, "run")
-        self.commit()
-
-        self.git("clone", ".", "target/clone")
-        self.root = self.root / "target/clone"
-        self.verify(0, "status")
