@@ -116,10 +116,9 @@ reference: ## regenerate docs/reference from the sources
 drill: build ## kill a data center under load and prove that nothing acknowledged is lost
 	TARGET=$(TARGET) scripts/drill dc-loss $(DC) --strict $(if $(findstring --rate,$(ARGS)),,--rate 8) $(ARGS)
 
-lint: ## check formatting and lints
-	cargo fmt --all --check
-	@scripts/build-console
-	npm --prefix console run --silent check
+lint: ## check formatting and lints: Rust and the console, and all new Python, shell and JavaScript files
+	@scripts/install-deps lint
+	@scripts/lint
 	cargo clippy --workspace --all-targets -- -D warnings
 
 clean: ## remove build outputs; platform data is kept

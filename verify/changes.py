@@ -71,7 +71,7 @@ class Changes:
             if (output := git(self._root, "diff", "--name-only", "--no-renames", "-z", f"{commit}^{{commit}}", "--")) is not None:
                 names = (set(output.split("\0")) | self.files()) - {"", *GENERATED}
                 published = [page for page in measurements.PAGES if page in names and (self._root / page).exists()]
-                self._since[commit] = names - set(filter(has_only_new_numbers, published))
+                self._since[commit] = names - {page for page in published if has_only_new_numbers(page)}
         return self._since[commit]
 
     def standing(self, part: Part, result: Result | None) -> tuple[str, str]:
