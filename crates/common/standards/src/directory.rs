@@ -17,6 +17,8 @@ use crate::{openapi, resources};
 
 /// The directories of build outputs and dependencies, which are not read. Hidden directories are skipped too.
 const SKIPPED: [&str; 3] = ["node_modules", "target", "vendor"];
+/// The directory of a release's metadata that holds the sources of an upload.
+const UPLOADED_DIR: &str = "sources/";
 const METADATA_FILE: &str = "standard.yaml";
 const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/built_in.rs"));
 
@@ -190,9 +192,7 @@ pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
     for path in exports {
         files.extend(read_nacos_export(&dir.join(&path), &path)?);
     }
-    files.retain(|path, text| {
-        FileKind::of(path) != Some(FileKind::JavaSource) || text.contains("Scheduled")
-    });
+    files.retain(|path, text| is_worth_checking(path, text));
 
     for (path, text) in &mut files {
         if FileKind::of(path) == Some(FileKind::OpenApi) {
@@ -200,6 +200,28 @@ pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
         }
     }
     Ok(files)
+}
+
+/// Reads the files that a build checks, but that the metadata of a package lacks: Flyway's migrations, Spring's
+/// configuration and scheduled methods. An uploaded release carries these files, so that the platform checks them.
+pub fn read_uploaded_sources(dir: &Path) -> Result<Files, DirectoryError> {
+    let files = read_files(dir, |path| {
+        matches!(
+            FileKind::of(path),
+            Some(FileKind::Flyway | FileKind::Spring | FileKind::JavaSource)
+        )
+    })?;
+
+    Ok(files
+        .into_iter()
+        .filter(|(path, text)| is_worth_checking(path, text))
+        .map(|(path, text)| (format!("{UPLOADED_DIR}{path}"), text))
+        .collect())
+}
+
+/// False for Java or Kotlin code without a scheduled method.
+fn is_worth_checking(path: &str, text: &str) -> bool {
+    FileKind::of(path) != Some(FileKind::JavaSource) || text.contains("Scheduled")
 }
 
 /// Whether a file has the name that Nacos gives an export, such as `nacos_config_export_20260310.zip`.

@@ -38,7 +38,7 @@ pub use advisories::AdvisorySetSpec;
 pub use dependencies::{DEPENDENCY_KINDS, match_advisories};
 pub use directory::{
     DirectoryError, Files, built_in, read_advisories, read_nacos_export, read_openapi,
-    read_project, read_standards,
+    read_project, read_standards, read_uploaded_sources,
 };
 pub use document_secrets::{Extracted, extract_secrets, first_secret_line};
 pub use dujiang_sbom::osv::Database as Advisories;

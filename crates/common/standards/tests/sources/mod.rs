@@ -1,7 +1,10 @@
 //! Checks that nothing in a project's sources passes unexamined, and that harmless properties are no secrets.
 
+use std::path::Path;
+
 use dujiang_standards::{
-    Enforcement, Files, Finding, Report, Rulebook, SourceOptions, WaiverSpec, subjects_of_files,
+    Enforcement, Files, Finding, Report, Rulebook, SourceOptions, WaiverSpec,
+    read_uploaded_sources, subjects_of_files,
 };
 use jiff::Timestamp;
 use serde_json::json;
@@ -104,6 +107,20 @@ fn enforced_standard_blocks_what_it_has_not_examined() {
         };
         rulebook.waivers.insert("waiver".to_owned(), waiver);
         assert!(!is_blocked(&rulebook), "{id}");
+    }
+}
+
+#[test]
+fn upload_carries_what_only_the_sources_have() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/spring-cloud");
+    let files = read_uploaded_sources(&dir).unwrap();
+
+    let subjects = subjects_of_files(&files, &SourceOptions::default());
+    for kind in ["Migration", "SpringConfig", "ScheduledMethods"] {
+        assert!(
+            subjects.iter().any(|subject| subject.kind == kind),
+            "{kind}"
+        );
     }
 }
 

@@ -180,9 +180,10 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     progress.update("packaging");
     let package = tempfile::NamedTempFile::new()
         .map_err(|error| Failure::because("cannot create a temporary file", &error))?;
-    Metadata::collect(&args.dir, &project, &outputs)
-        .and_then(|metadata| pack(&args.dir, &project, &metadata, &package))
-        .map_err(Failure::usage)?;
+    let mut metadata = Metadata::collect(&args.dir, &project, &outputs).map_err(Failure::usage)?;
+    let sources = dujiang_standards::read_uploaded_sources(&args.dir).map_err(Failure::usage)?;
+    metadata.0.extend(sources);
+    pack(&args.dir, &project, &metadata, &package).map_err(Failure::usage)?;
     progress.update("uploading");
 
     let path = format!(
