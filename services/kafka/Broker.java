@@ -3,6 +3,7 @@ package dujiang;
 import java.io.IOException;
 import java.lang.management.ManagementFactory;
 import java.lang.reflect.Field;
+import java.lang.reflect.Method;
 import java.nio.charset.StandardCharsets;
 import java.security.GeneralSecurityException;
 import java.util.ArrayList;
@@ -26,6 +27,7 @@ import org.apache.kafka.image.MetadataImage;
 import org.apache.kafka.metadata.BrokerState;
 import org.apache.kafka.metadata.PartitionRegistration;
 import org.apache.kafka.metadata.Replicas;
+import org.apache.kafka.storage.internals.log.UnifiedLog;
 
 /** The Kafka server in this JVM, and its view of the cluster. Reading that view needs no request, so works without a majority. */
 final class Broker {
@@ -131,6 +133,18 @@ final class Broker {
     /** Returns this member's copy of a partition, or null. */
     kafka.cluster.Partition partition(TopicPartition name) {
         return broker.replicaManager().onlinePartition(name).getOrElse(() -> null);
+    }
+
+    /** Returns the high watermark of a partition that this member leads. Without a follower, only a producer's write would advance it. */
+    long committedOffset(TopicPartition name) throws ReflectiveOperationException {
+        var partition = broker.replicaManager().getPartitionOrException(name);
+        if (partition.isLeader()) {
+            Method advance = kafka.cluster.Partition.class.getDeclaredMethod("maybeIncrementLeaderHW", UnifiedLog.class, long.class);
+            advance.setAccessible(true);
+            advance.invoke(partition, partition.localLogOrException(), System.currentTimeMillis());
+        }
+
+        return partition.localLogOrException().highWatermark();
     }
 
     /** True from the start of a restore until a restore has completed. */

@@ -86,7 +86,7 @@ record Restore(Broker broker, Admin admin, Backup backup) {
         try (var consumer = backup.consumer()) {
             for (TopicPartition name : catalog.partitions()) {
                 Summary expected = summaries.get(name);
-                await("the peers to copy " + name, () -> broker.partition(name).localLogOrException().highWatermark() >= expected.end());
+                await("the peers to copy " + name, () -> broker.committedOffset(name) >= expected.end());
                 if (expected.start() > 0) {
                     admin.deleteRecords(Map.of(name, RecordsToDelete.beforeOffset(expected.start()))).all().get();
                 }

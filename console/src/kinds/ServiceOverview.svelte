@@ -81,7 +81,7 @@
   {/if}
 </Section>
 {#if memberSet?.scripts.backup?.length}
-  <ServiceBackups {service} />
+  <ServiceBackups resource={service} subject="service" />
 {:else if memberSet}
   <Section title={nav.backups}><p><StatusLabel tone="warning">{text.backupsUnsupported}</StatusLabel></p></Section>
 {/if}

@@ -17,6 +17,7 @@ import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationConfiguration from './ApplicationConfiguration.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import ConfigOverview from './ConfigOverview.svelte';
+import CacheOverview from './CacheOverview.svelte';
 import ChangeFeedOverview from './ChangeFeedOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
@@ -154,6 +155,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   snapshots: { Actions: SnapshotActions },
   tenants: { Overview: TenantOverview },
   invoices: { Overview: InvoiceOverview },
+  caches: { Overview: CacheOverview },
   changefeeds: { Overview: ChangeFeedOverview },
   trafficpolicies: { Overview: TrafficPolicyOverview },
   waves: { Actions: WaveActions, Overview: WaveOverview },

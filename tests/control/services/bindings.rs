@@ -4,9 +4,10 @@ use dujiang_api::member_set::{CLUSTER_SECRET, password_secret};
 use dujiang_api::service::ServiceSpec;
 use dujiang_harness::tenants::id;
 use dujiang_types::AppId;
+use reqwest::Method;
 use serde_json::json;
 
-use super::platform::{DEV, PROD, Platform, caller, path};
+use super::platform::{CLASS, DEV, PROD, Platform, caller, class, path};
 
 const RUNNING: &str = "runs in its data centers";
 
@@ -39,6 +40,43 @@ async fn application_gets_a_service_and_starts_once_it_has_an_account() {
         "the port of the peers stays closed"
     );
     assert_eq!(platform.service().spec.version.as_deref(), Some("1.1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn class_without_replication_needs_a_choice_outside_dev_test() {
+    let platform = Box::pin(Platform::start(PROD)).await;
+    let server = &platform.server;
+    let mut single = class("serve");
+    single["spec"]["single_member"] = json!(true);
+    server.put(CLASS, &single).await;
+
+    let application = caller(&json!({"orders": "example"}));
+    let three = json!({"spec": {"class": "example", "data_centers": ["a", "b", "c"]}});
+    let choice = "`dujiang service create orders --class example --data-centers DC`";
+    for (path, document, remedy) in [
+        (path("applications", PROD, "web"), &application, choice),
+        (
+            platform.path("services"),
+            &json!({"spec": {"class": "example"}}),
+            choice,
+        ),
+        (platform.path("services"), &three, "name one data center"),
+    ] {
+        let request = server.request(Method::PUT, &path).json(document);
+        let response = request.send().await.unwrap();
+        assert!(response.status().is_client_error());
+        let problem = response.text().await.unwrap();
+        assert!(problem.contains(remedy), "{problem}");
+    }
+
+    server
+        .put(&path("applications", DEV, "web"), &application)
+        .await;
+    platform
+        .put_service(json!({"class": "example", "data_centers": ["b"]}))
+        .await;
+    platform.put_caller().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

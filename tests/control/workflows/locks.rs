@@ -18,7 +18,8 @@ const CHANGES: &str = "finalize-import finalize-upgrade import-database import-d
 const UPGRADES: &str = "upgrade-platform roll-back-platform finalize-platform";
 const WAVES: &str = "migrate-wave fall-back recover-wave";
 const POOLS: &str = "drain-member undrain-member fence-member";
-const SERVICE_DATA: &str = "backup-service restore-service import-service";
+const SERVICE_DATA: &str =
+    "backup-service restore-service import-service backup-cache restore-cache";
 const MEMBERS: &str = "replace-member recover-members";
 
 /// Each row has a list of requested workflows, the running workflows that block these requests, and the unapproved
@@ -94,11 +95,12 @@ fn params(kind: &str) -> Value {
         }
         "upgrade-database" => json!({"database": UNIT, "version": "18.6"}),
         "restore" | "delete-copy" => json!({"database": UNIT, "copy": "old"}),
-        "restore-application" | "restart" | "backup-volume" | "recovery-drill" => {
+        "restore-application" | "restart" | "backup-volume" | "backup-cache" | "recovery-drill" => {
             json!({"application": "shop"})
         }
         "backup-service" => json!({"service": "shop"}),
         "restore-service" => json!({"service": "shop", "backup": "a"}),
+        "restore-cache" => json!({"application": "shop", "backup": "a"}),
         "import-service" => json!({"service": "shop", "sha256": ""}),
         "replace-member" | "recover-members" => json!({"application": "shop", "dc": "a"}),
         "move" | "force-promote" => json!({"unit": UNIT, "to": "b"}),

@@ -1,4 +1,4 @@
-"""Damages the files of a durable cache's primary, and powers off its data center. No acknowledged write may be lost.
+"""Restores a durable cache, damages the files of its primary, and powers off its data center. No acknowledged write may be lost.
 
 It needs a running platform, and the variables that suite.py describes.
 """
@@ -123,6 +123,25 @@ def corrupt() -> None:
     damage_primary(lambda content: content[:-2048] + bytes(1024) + content[-1024:])
 
 
+def restore() -> None:
+    """A restore returns the counter to its backup, and a second restore undoes the first."""
+    client = Client(f"{NAME}.localhost").via(wait_until_all_are_proven()["primary"])
+
+    def count() -> int:
+        return wait_for("a write", lambda: client.request("/", b"+").json())
+
+    saved = count()
+    member().run("app", "cache", "backup", NAME)
+    [backup] = status()["backups"]
+    assert backup["id"] in member().run("app", "cache", "backups", NAME)
+    latest = [count() for _ in range(5)][-1]
+
+    member().run("app", "cache", "restore", NAME, "--backup", backup["id"])
+    assert count() == saved + 1
+    member().run("app", "cache", "restore", NAME, "--backup", status()["backups"][-1]["id"])
+    assert count() == latest + 1
+
+
 def loss() -> None:
     """Replication stalls for a moment, and the primary's data center is lost meanwhile."""
     primary = wait_until_all_are_proven()["primary"]
@@ -145,7 +164,7 @@ def main() -> None:
     (project / "counter.py").write_text(PROGRAM)
     member().run("app", "deploy", project)
 
-    for phase in [shorten, corrupt, loss]:
+    for phase in [restore, shorten, corrupt, loss]:
         report(f"== {phase.__name__}")
         phase()
     report("passed")

@@ -1,9 +1,10 @@
-"""Runs the scripts of the classes mariadb and redis against their real servers, without a platform.
+"""Runs the scripts of the classes mariadb, kafka and redis against their real servers, without a platform.
 
 It needs root, and mount and network namespaces of its own: `unshare --mount --net python3 service_classes.py`.
 """
 
 import codecs
+import contextlib
 import json
 import os
 import resource
@@ -18,6 +19,8 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import confluent_kafka
+import confluent_kafka.admin
 import redis
 
 SERVICES = Path(__file__).resolve().parents[3] / "services"
@@ -83,6 +86,13 @@ def script(path: str, *arguments: str, stdin: bytes = b"") -> subprocess.Complet
         resource.setrlimit(resource.RLIMIT_CPU, (60, 60))
 
     return subprocess.run([sys.executable, SERVICES / path, *arguments], input=stdin, capture_output=True, preexec_fn=limit)
+
+
+def wait_for(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 180
+    while not condition():
+        assert time.monotonic() < deadline, condition
+        time.sleep(0.2)
 
 
 class Import(unittest.TestCase):
@@ -210,6 +220,133 @@ class Damage(unittest.TestCase):
             os.rename("/volume/intact", server.DATA)
 
 
+class Kafka(unittest.TestCase):
+    CLIENT = {
+        "bootstrap.servers": "127.0.0.1:9092",
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": "web",
+        "sasl.password": "password",
+    }
+    PARAMETERS = {"topics": "orders:2,expired:1", "retention_hours": "168", "retention_mib": "-1", "quota_kib_per_s": "-1"}
+
+    def start(self, **variables: str) -> subprocess.Popen:
+        Path("/tmp/member.sock").unlink(missing_ok=True)
+        variables |= {"ENGINE_VERSION": "4.4.0", "MEMORY_MIB": "768", "CLUSTER_UID": "uid"}
+        process = subprocess.Popen(["sh", "start.sh"], cwd=SERVICES / "kafka", env=os.environ | variables)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
+    def status(self) -> dict:
+        return json.loads(script("kafka/ask.py", "status").stdout or "{}")
+
+    def ask(self, request: str, stdin: bytes = b"", status: int = 0) -> bytes:
+        result = script("kafka/ask.py", request, stdin=stdin)
+        self.assertEqual(result.returncode, status, result.stderr)
+        return result.stdout + result.stderr
+
+    def consumer(self) -> confluent_kafka.Consumer:
+        return confluent_kafka.Consumer(self.CLIENT | {"group.id": "billing", "enable.auto.commit": False, "enable.partition.eof": True})
+
+    def contents(self) -> dict:
+        """For each partition: its first and next offset, the group's offset, and its messages."""
+        contents = {}
+        with contextlib.closing(self.consumer()) as consumer:
+            topics = consumer.list_topics().topics
+            for name, index in [(name, index) for name in topics for index in topics[name].partitions]:
+                partition = confluent_kafka.TopicPartition(name, index, confluent_kafka.OFFSET_BEGINNING)
+                consumer.assign([partition])
+                messages = []
+                while not (message := consumer.poll()).error():
+                    messages.append((message.offset(), message.timestamp(), message.key(), message.value(), message.headers()))
+                contents[name, index] = consumer.get_watermark_offsets(partition), consumer.committed([partition])[0].offset, messages
+        return contents
+
+    def fill(self, admin: confluent_kafka.admin.AdminClient) -> None:
+        topic = confluent_kafka.admin.NewTopic("balances", 1, 1, config={"cleanup.policy": "compact", "segment.bytes": "1048576"})
+        admin.create_topics([topic])["balances"].result()
+
+        producer = confluent_kafka.Producer(self.CLIENT | {"transactional.id": "payments"})
+        producer.init_transactions()
+        for end in [producer.commit_transaction, producer.abort_transaction, producer.commit_transaction]:
+            producer.begin_transaction()
+            producer.produce("orders", "王芳".encode(), b"key", partition=0, headers=[("trace", b"\xff"), ("empty", None)])
+            producer.produce("balances", None, b"closed")
+            producer.produce("balances", os.urandom(700_000), b"photo")
+            producer.flush()
+            end()
+
+        # Retention deletes this message at its next check, and the partition keeps its offset.
+        producer = confluent_kafka.Producer(self.CLIENT)
+        producer.produce("expired", b"old", timestamp=1000)
+        producer.flush()
+        with contextlib.closing(self.consumer()) as consumer:
+            consumer.commit(offsets=[confluent_kafka.TopicPartition("orders", 0, 1)], asynchronous=False)
+            wait_for(lambda: consumer.get_watermark_offsets(confluent_kafka.TopicPartition("expired", 0)) == (1, 1))
+
+    def test_backup_restores_and_damage_is_found(self) -> None:
+        cluster = {"accounts": {"web": "password"}, "parameters": self.PARAMETERS, "members": [], "initialized": False}
+        member.write_json(os.environ["CLUSTER_FILE"], cluster)
+        process = self.start()
+        wait_for(lambda: self.status().get("ready"))
+        self.ask("configure")
+        admin = confluent_kafka.admin.AdminClient(self.CLIENT)
+        self.fill(admin)
+
+        before = self.contents()
+        self.assertEqual([message[0] for message in before["orders", 0][2]], [0, 4])
+        backup = self.ask("backup")
+        self.assertIn(b"3 topics with 6 messages, and 1 groups", self.ask("verify", backup))
+        self.assertIn(b"differs from the backup", self.ask("verify", backup.replace(b"photo", b"Photo"), status=1))
+
+        # An interrupted restore keeps applications out, and its half of the data is never backed up.
+        admin.create_topics([confluent_kafka.admin.NewTopic("later", 1, 1)])["later"].result()
+        self.assertIn(b"damaged or incomplete", self.ask("restore", backup[:-100_000], status=1))
+        self.assertTrue(self.status()["locked"])
+        self.ask("backup", status=1)
+
+        self.ask("restore", backup)
+        wait_for(lambda: self.status()["synced"])
+        self.assertEqual(self.contents(), before)
+        [settings] = admin.describe_configs([confluent_kafka.admin.ConfigResource("topic", "balances")]).values()
+        self.assertEqual([settings.result()[name].value for name in ["cleanup.policy", "retention.ms"]], ["compact", str(168 * 3_600_000)])
+
+        process.terminate()
+        process.wait()
+        member.write_json(os.environ["CLUSTER_FILE"], cluster | {"initialized": True})
+        self.check_damage()
+
+    def check_damage(self) -> None:
+        """Starts the member as one of three, whose peers are absent."""
+        closed, *_ = sorted(Path("/volume/kafka/balances-0").glob("*.log"), key=lambda path: (path.stat().st_size == 0, path))
+        [active] = Path("/volume/kafka/orders-0").glob("*.log")
+        metadata = max(Path("/volume/kafka/__cluster_metadata-0").glob("*.log"))
+
+        for path, damage in [
+            (closed, lambda content: b""),
+            (closed, lambda content: None),
+            (active, lambda content: content[:70] + bytes([content[70] ^ 1]) + content[71:]),
+            (active, lambda content: content[:-1]),
+            (metadata, lambda content: content[: len(content) // 2]),
+        ]:
+            intact = path.read_bytes()
+            path.unlink()
+            if damage(intact) is not None:
+                path.write_bytes(damage(intact))
+
+            process = self.start(MEMBER_ADDRESSES="127.0.0.1,127.0.0.2,127.0.0.3")
+            wait_for(lambda: "checking" not in self.status().get("reason", "checking"))
+            self.assertIn(f"{path.parent.name} are damaged", self.status()["reason"])
+            process.kill()
+            process.wait()
+            path.write_bytes(intact)
+
+        self.start(MEMBER_ADDRESSES="127.0.0.1,127.0.0.2,127.0.0.3")
+        wait_for(lambda: "checking" not in self.status().get("reason", "checking"))
+        self.assertNotIn("damaged", self.status()["reason"])
+
+
 class Redis(unittest.TestCase):
     def set_parameters(self, **parameters: str) -> None:
         member.write_json(os.environ["CLUSTER_FILE"], {"accounts": {"web": "password"}, "parameters": parameters})
@@ -217,17 +354,12 @@ class Redis(unittest.TestCase):
     def is_ready(self) -> bool:
         return json.loads(script("redis/member.py", "status").stdout or "{}").get("ready", False)
 
-    def wait_for(self, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 60
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-
     def test_full_server_keeps_its_keys_and_stays_open(self) -> None:
         self.set_parameters()
         process = subprocess.Popen([sys.executable, SERVICES / "redis/member.py", "start"], stdout=subprocess.DEVNULL)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
-        self.wait_for(self.is_ready)
+        wait_for(self.is_ready)
         client = self.enterContext(redis.Redis(password="password", decode_responses=True))
         self.assertLessEqual(set("Egx"), set(client.config_get("notify-keyspace-events")["notify-keyspace-events"]))
 

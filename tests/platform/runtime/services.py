@@ -14,11 +14,13 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 sys.dont_write_bytecode = True
 
 import cluster
+import pymysql
 from applications import WORKSPACE
 from clients import Client
 from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
@@ -86,6 +88,10 @@ class Service:
             lambda directory, arguments: self.is_server(arguments) and wanted & set((directory / "environ").read_text().split("\0"))
         )
 
+    def lagging(self, data_centers: list[str]) -> contextlib.AbstractContextManager:
+        """Lets the other members acknowledge writes that these members do not yet have on their volumes, if the engine can do that."""
+        return contextlib.nullcontext()
+
     def has_first_write(self, dc: str) -> bool:
         """Whether a member's files have the first acknowledged write, and none of the damage."""
         content = b"".join(path.read_bytes() for server in self.servers([dc]) for path in (server / "root/volume").glob(self.files))
@@ -134,6 +140,16 @@ class MariaDB(Service):
 
     def is_server(self, arguments):
         return arguments[0].endswith("mariadbd")
+
+    @contextlib.contextmanager
+    def lagging(self, data_centers: list[str]) -> Iterator[None]:
+        with contextlib.ExitStack() as connections:
+            for server in self.servers(data_centers):
+                socket = f"{server}/root/tmp/mariadb.sock"
+                connection = connections.enter_context(pymysql.connect(unix_socket=socket, read_default_file=f"{socket}.cnf"))
+                connection.query("FLUSH TABLES WITH READ LOCK")
+            self.wait_for_writes()
+            yield
 
 
 class Kafka(Service):
@@ -223,13 +239,15 @@ def outage(service):
 
 
 def damage(service: Service) -> None:
-    """All servers are killed, and the files of the writer or leader are damaged. That member must copy the others."""
+    """All servers are killed, and the files of the writer or leader are damaged. That member passes on the writes that
+    only it has, and then copies the others.
+    """
     for harm in [lambda content: content[: len(content) // 2], lambda content: content.replace(b"order-", b"0rder-", 1)]:
         dc = service.victim()
         with service.in_use():
             [server] = service.servers([dc])
             servers = service.servers()
-            with frozen_all(servers):
+            with service.lagging([other for other in DATA_CENTERS if other != dc]), frozen_all(servers):
                 for path in (server / "root/volume").glob(service.files):
                     path.write_bytes(harm(path.read_bytes()))
                 for server in servers:
@@ -293,6 +311,21 @@ def restore(service):
         pass
 
 
+def load(service: Service) -> None:
+    """MariaDB imports a dump in the forms that Windows saves."""
+    text = "SET NAMES utf8mb4;\r\nCREATE TABLE orders (name varchar(100) PRIMARY KEY);\r\nINSERT INTO orders VALUES ('王錦'),('李冰的订单');\r\n"
+    path = Path(WORKSPACE.name, "dump.sql")
+    for encoding in ["gbk", "utf-16"]:
+        for server in service.servers([service.victim()]):
+            socket = f"{server}/root/tmp/mariadb.sock"
+            with pymysql.connect(unix_socket=socket, read_default_file=f"{socket}.cnf", database=service.name) as connection:
+                connection.query("DROP TABLE IF EXISTS orders")
+
+        path.write_bytes(f"{text}-- Dump completed\r\n".encode(encoding))
+        member().run("service", "import", service.name, "--file", path)
+        assert wait_for("all data", service.read) == {"王錦", "李冰的订单"}
+
+
 def purge(service: Service) -> None:
     """A new service gets the data of a purged service, including a write after the last backup."""
     service.acknowledged.append(service.write(HOME))
@@ -319,7 +352,7 @@ def full(service):
 
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, region, restore, purge, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, load, region, restore, purge, full]}
 
 
 def main():

@@ -1,4 +1,4 @@
-<!-- Replaces the data of a service by one of its backups. -->
+<!-- Replaces the data of a service or a durable cache by one of its backups. -->
 <script lang="ts">
   import type { FileBackup } from '../../api/generated';
   import { OperationStarter } from '../../api/resources';
@@ -8,19 +8,27 @@
   import { navigate } from '../../router.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
 
-  /** `service` is the id. */
-  let { service, backup, onclose }: { service: string; backup: FileBackup; onclose: () => void } = $props();
+  interface Props {
+    type: 'restore-service' | 'restore-cache';
+    /** The parameter of the operation that names the service or the application. */
+    target: Record<string, string>;
+    name: string;
+    backup: FileBackup;
+    onclose: () => void;
+  }
+
+  let { type, target, name, backup, onclose }: Props = $props();
 
   const starter = new OperationStarter();
   let discardCurrent = $state(false);
 
   async function onsubmit() {
-    const operation = await starter.start('restore-service', { service, backup: backup.id, discard_current: discardCurrent });
+    const operation = await starter.start(type, { ...target, backup: backup.id, discard_current: discardCurrent });
     navigate(pathTo('operations', operation.metadata.name));
   }
 </script>
 
-<FormDialog title="{t().workflows['restore-service']} {service}" effects={t().effects['restore-service']} {onsubmit} {onclose}>
+<FormDialog title="{t().workflows[type]} {name}" effects={t().effects[type]} {onsubmit} {onclose}>
   <p>{t().fields.backup} <code>{backup.id.slice(0, 8)}</code> · {formatTime(backup.time)}</p>
   <label><input type="checkbox" bind:checked={discardCurrent} /> {t().catalog.discardCurrent}</label>
 </FormDialog>

@@ -1,6 +1,6 @@
-<!-- The backups of a service, newest first, with the buttons that take and restore a backup. -->
+<!-- The backups of a service or a durable cache, newest first, with the buttons that take and restore a backup. -->
 <script lang="ts">
-  import type { Service } from '../../api/generated';
+  import type { Cache, Service } from '../../api/generated';
   import { serverText, t } from '../../i18n/index.svelte';
   import { readyCondition } from '../../model/cloud';
   import { formatBytes, formatTime } from '../../model/format';
@@ -12,9 +12,10 @@
   import Table from '../ui/Table.svelte';
   import RestoreServiceDialog from './RestoreServiceDialog.svelte';
 
-  let { service }: { service: Service } = $props();
+  let { resource, subject }: { resource: Service | Cache; subject: 'service' | 'cache' } = $props();
 
-  const { metadata, status } = $derived(service);
+  const { metadata, status } = $derived(resource);
+  const target = $derived({ [subject === 'cache' ? 'application' : 'service']: idOf(metadata) });
   const { fields, nav, catalog: text } = $derived(t());
   const backups = $derived([...(status.backups ?? [])].reverse());
   const isReady = $derived(readyCondition(status)?.status === 'True');
@@ -23,7 +24,7 @@
 <Section title={nav.backups}>
   {#snippet aside()}
     <div class="toolbar">
-      <WorkflowButton type="backup-service" params={{ service: idOf(metadata) }} subject={metadata.name} permission="applications.backup" blocked={!isReady && text.states.unready} />
+      <WorkflowButton type={`backup-${subject}`} params={target} subject={metadata.name} permission="applications.backup" blocked={!isReady && text.states.unready} />
     </div>
   {/snippet}
   {#if status.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> {serverText(status.backup_failure)}</p>{/if}
@@ -36,7 +37,7 @@
         <td>
           <!-- A service that is not ready may be locked by an interrupted restore, which only another restore ends. -->
           <ActionButton label={t().workflows.restore} permission="databases.transfer" blocked={!!metadata.deleted_at && t().resources.terminating}>
-            {#snippet dialog(onclose)}<RestoreServiceDialog service={idOf(metadata)} {backup} {onclose} />{/snippet}
+            {#snippet dialog(onclose)}<RestoreServiceDialog type={`restore-${subject}`} {target} name={metadata.name} {backup} {onclose} />{/snippet}
           </ActionButton>
         </td>
       {/snippet}

@@ -13,7 +13,7 @@
   let { target }: { target?: { kind: string; name: string } } = $props();
 
   /** Their target's page has a button for each, which it shows only while that can succeed. */
-  const WITH_OWN_BUTTON = ['restart', 'exec', 'restore-application', 'roll-back-upgrade', 'finalize-upgrade', 'roll-back-import', 'finalize-import', 'backup-service', 'restore-service'];
+  const WITH_OWN_BUTTON = ['restart', 'exec', 'restore-application', 'roll-back-upgrade', 'finalize-upgrade', 'roll-back-import', 'finalize-import', 'backup-service', 'restore-service', 'backup-cache', 'restore-cache'];
   /** These apply only to an application with members. */
   const NEED_MEMBERS = ['replace-member', 'recover-members'];
   /** These need a file or a password that only the CLI transfers. */

@@ -98,6 +98,8 @@ export const messages = {
     'backup-volume': 'Back up files',
     'backup-service': 'Back up service',
     'restore-service': 'Restore service',
+    'backup-cache': 'Back up cache',
+    'restore-cache': 'Restore cache',
     'import-service': 'Import dump into service',
     'replace-member': 'Replace member',
     'recover-members': 'Recover from one member',
@@ -145,6 +147,11 @@ export const messages = {
     'restore-service': [
       'The backup is tested, and the current data is backed up unless the request skips that step. A failure up to then changes nothing.',
       'Applications are locked out while the backup replaces all data of the service.',
+    ],
+    'backup-cache': ['A snapshot is copied to the backup repository while the cache keeps running. A test restore then checks the backup.'],
+    'restore-cache': [
+      'The backup is tested, and the current keys are backed up unless the request skips that step. A failure up to then changes nothing.',
+      'Applications are locked out while the backup replaces all keys of the cache.',
     ],
     'import-service': ['The requester’s dujiang service import uploads the dump, which is loaded and then compared with the result.'],
     'replace-member': ['The member’s volume is discarded.', 'A new member starts on an empty volume, and copies the data from the other members.'],

@@ -98,6 +98,8 @@ export const messages = {
     'backup-volume': '备份文件',
     'backup-service': '备份服务',
     'restore-service': '恢复服务数据',
+    'backup-cache': '备份缓存',
+    'restore-cache': '恢复缓存数据',
     'import-service': '向服务导入转储',
     'replace-member': '替换成员',
     'recover-members': '从单个成员恢复',
@@ -145,6 +147,11 @@ export const messages = {
     'restore-service': [
       '先测试该备份，再备份当前数据（除非申请时选择跳过）。此前发生失败不会产生任何变更。',
       '用备份替换服务的全部数据，期间应用无法访问。',
+    ],
+    'backup-cache': ['在缓存继续运行的同时，将快照复制到备份仓库，随后通过恢复测试校验该备份。'],
+    'restore-cache': [
+      '先测试该备份，再备份当前的键（除非申请时选择跳过）。此前发生失败不会产生任何变更。',
+      '用备份替换缓存的全部键，期间应用无法访问。',
     ],
     'import-service': ['由申请人的 dujiang service import 上传转储，载入后将结果与转储进行比对。'],
     'replace-member': ['丢弃该成员的卷。', '新成员在空卷上启动，并从其他成员复制数据。'],

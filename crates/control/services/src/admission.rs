@@ -120,7 +120,7 @@ fn default_data_centers(
         .is_in_zone(scope, DEV_TEST);
     if class.single_member && !is_dev_test {
         return Err(rejected(format!(
-            "the class {class_name} does not replicate, and one member alone loses its newest data with its disk; use a replicated class or a durable cache, or request one member with `dujiang service create {name} --class {class_name} --data-centers DC`"
+            "the class {class_name} does not replicate, and one member alone loses its data with its disk; use a replicated class or a durable cache, or request one member with `dujiang service create {name} --class {class_name} --data-centers DC`"
         )));
     }
     let Some(count) = default_members(is_dev_test, all.len()) else {

@@ -132,6 +132,7 @@ pub(crate) struct Fixture {
     pub(crate) port: u16,
     pub(crate) has_leader: bool,
     pub(crate) failover_after_ms: u64,
+    pub(crate) unclean_failover: bool,
     timer: ElectionTimer,
     routes: watch::Sender<Option<CacheRoute>>,
     started: Instant,
@@ -151,6 +152,7 @@ impl Fixture {
             port: listener.local_addr().unwrap().port(),
             has_leader: true,
             failover_after_ms: LEASE_MS,
+            unclean_failover: false,
             timer: ElectionTimer::default(),
             routes: watch::Sender::default(),
             started: Instant::now(),
@@ -208,7 +210,7 @@ impl Fixture {
                 .iter()
                 .map(|member| (member.host.clone(), member.state.clone()))
                 .collect(),
-            unclean_failover: false,
+            unclean_failover: self.unclean_failover,
             failover_after_ms: self.failover_after_ms,
             now_ms,
             now: jiff::Timestamp::UNIX_EPOCH,
@@ -248,6 +250,28 @@ impl Fixture {
         client.args(["AUTH", &format!("client-{}", route.epoch), &password]);
 
         client.output().await.unwrap().stdout.starts_with(b"OK")
+    }
+
+    /// Runs a command on the first member's server directly, so that no barrier applies.
+    pub(crate) async fn peek(&self, arguments: &[&str]) -> String {
+        let first = &self.members[0];
+        let identity = first.dir.path().join(IDENTITY_FILE);
+
+        let mut client = Command::new(executable().replace("-server", "-cli"));
+        client.args([
+            "--tls",
+            "-p",
+            &first.state.address.port().to_string(),
+            "--user",
+            "agent",
+        ]);
+        client.env("REDISCLI_AUTH", self.key.cache_password("durable/agent"));
+        for option in ["--cert", "--key", "--cacert"] {
+            client.arg(option).arg(&identity);
+        }
+
+        let output = client.args(arguments).output().await.unwrap();
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
     /// Opens an authenticated connection to the relay, and sends `commands`.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
+mod backup;
 mod fixture;
 
 use std::process::Stdio;
@@ -111,10 +112,26 @@ async fn no_write_is_acknowledged_before_the_replica_has_it() {
         clients.push((cache.open(commands).await, early_replies));
     }
 
-    // Reads do not wait, and show that the primary has executed everything.
-    let executed =
-        async { while cache.send(&["GET count", "LLEN started"]).await != ["$1", "4", ":1"] {} };
+    let executed = async {
+        while cache.peek(&["GET", "count"]).await != "4"
+            || cache.peek(&["LLEN", "started"]).await != "1"
+        {}
+    };
     timeout(Duration::from_secs(60), executed).await.unwrap();
+
+    // No reader may see these writes either, not even through an error.
+    for (read, name) in [("STRLEN count", "strlen"), ("HGET started field", "hget")] {
+        clients.push((cache.open(&format!("PING\r\n{read}")).await, vec!["+PONG"]));
+        let counter = format!("cmdstat_{name}:");
+        let answered = async {
+            while !cache
+                .peek(&["INFO", "commandstats"])
+                .await
+                .contains(&counter)
+            {}
+        };
+        timeout(Duration::from_secs(60), answered).await.unwrap();
+    }
 
     // Both servers die, so that nothing in the replica's socket survives. The primary's disk is lost.
     for member in &mut cache.members {
@@ -132,6 +149,100 @@ async fn no_write_is_acknowledged_before_the_replica_has_it() {
         assert_eq!(replies, early_replies);
     }
     assert_eq!(cache.send(&["INCR count"]).await, [":2"]);
+}
+
+#[tokio::test]
+async fn read_needs_no_replica_while_no_write_is_pending() {
+    let mut cache = Fixture::start().await;
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    assert_eq!(cache.send(&["INCR count"]).await, [":1"]);
+
+    // The message advances the primary's offset, as its regular pings do.
+    cache.members[1].signal("STOP").await;
+    let reads = cache.send(&["PUBLISH news a", "GET count", "EXISTS other"]);
+    assert_eq!(reads.await, [":0", "$1", "1", ":0"]);
+}
+
+/// Stores a value, and kills all servers. Changes one byte of the value in the files of the `damaged` servers.
+async fn change_a_byte(damaged: &[usize]) -> Fixture {
+    let mut cache = Fixture::start().await;
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    cache.send(&["SET balance 1000.00"]).await;
+    cache.step().await;
+
+    for member in &mut cache.members {
+        member.process.kill().await.unwrap();
+    }
+    for index in damaged {
+        let change = |file: &mut Vec<u8>| {
+            let start = file.windows(7).position(|text| text == b"1000.00");
+            file[start.unwrap()] = b'9';
+        };
+        cache.members[*index].damage(change);
+    }
+    cache.members.iter_mut().for_each(fixture::Member::restart);
+    cache
+}
+
+#[tokio::test]
+async fn changed_byte_loses_the_election_after_a_power_failure() {
+    let mut cache = change_a_byte(&[0]).await;
+    cache.wait_for_primary(1).await;
+    assert_eq!(cache.send(&["GET balance"]).await, ["$7", "1000.00"]);
+    assert_eq!(
+        cache.status.last_repair.as_ref().unwrap().host.as_str(),
+        "a"
+    );
+
+    cache
+        .run_until(|cache| {
+            cache.members[0]
+                .state
+                .report
+                .as_ref()
+                .is_some_and(|report| !report.is_damaged)
+        })
+        .await;
+    assert_eq!(cache.peek(&["GET", "balance"]).await, "1000.00");
+}
+
+#[tokio::test]
+async fn cache_without_an_intact_copy_waits_for_a_decision() {
+    let mut cache = change_a_byte(&[0, 1]).await;
+    let epoch = cache.status.epoch;
+    cache
+        .run_until(|cache| {
+            cache.members.iter().all(|member| {
+                member
+                    .state
+                    .report
+                    .as_ref()
+                    .is_some_and(|report| report.is_damaged)
+            })
+        })
+        .await;
+    assert_eq!(cache.status.epoch, epoch);
+    assert!(
+        cache.status.conditions[0]
+            .reason
+            .contains("has damaged files")
+    );
+
+    cache.unclean_failover = true;
+    cache.wait_for_primary(0).await;
+    cache
+        .run_until(|cache| {
+            cache.members[0]
+                .state
+                .report
+                .as_ref()
+                .is_some_and(|report| !report.is_damaged)
+        })
+        .await;
 }
 
 #[tokio::test]

@@ -228,7 +228,7 @@ async fn run_service_phases(engine: &str, phases: &[&str]) -> Cluster {
 
 #[test]
 #[ignore = "full: needs root and the service engines"]
-fn mariadb_is_imported_and_redis_keeps_its_keys() {
+fn scripts_of_the_service_classes_work_on_their_engines() {
     run(Command::new("unshare")
         .args(["--mount", "--net", PYTHON])
         .arg(Path::new(ROOT).join("tests/platform/runtime/service_classes.py")));
@@ -237,7 +237,8 @@ fn mariadb_is_imported_and_redis_keeps_its_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_is_maintained_and_restored() {
-    let cluster = run_service_phases("mariadb", &["redeploy", "restore", "purge", "full"]).await;
+    let cluster =
+        run_service_phases("mariadb", &["load", "redeploy", "restore", "purge", "full"]).await;
 
     let scope: Scope = "suite/runtime/dev".parse().unwrap();
     let hosts = Suite {
@@ -263,7 +264,7 @@ async fn mariadb_returns_after_outages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn kafka_is_maintained() {
-    run_service_phases("kafka", &["redeploy", "move", "full"]).await;
+    run_service_phases("kafka", &["redeploy", "restore", "move", "full"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
