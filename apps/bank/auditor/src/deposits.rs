@@ -38,6 +38,16 @@ impl<'b> Rates<'b> {
         }
     }
 
+    /// Returns the days after `from` and before `to` for which a new value of `rate` was published.
+    pub(crate) fn changes(&self, rate: &RateRef, from: Date, to: Date) -> Vec<Date> {
+        let RateRef::Posted(name, _) = rate else {
+            return Vec::new();
+        };
+
+        let days = self.named.get(name.as_str()).into_iter().flat_map(BTreeMap::keys);
+        days.copied().filter(|day| from < *day && *day < to).collect()
+    }
+
     pub(crate) fn on(&self, day: Date, rate: &'b RateRef) -> Option<RateText<'b>> {
         self.fixed_on(day, day, rate)
     }
@@ -136,6 +146,20 @@ pub(crate) fn parse_rate((rate, spread): RateText<'_>) -> Option<Fraction> {
     } else {
         sum.floor_at_zero()
     })
+}
+
+/// Returns the tax on `interest`, in minor units. `earlier` has each tax rate that has ended, with all interest that was
+/// earned until then. The rest is taxed at `last`.
+pub(crate) fn tax_on(interest: i128, earlier: &[(Fraction, Fraction)], last: &Fraction) -> i128 {
+    let mut untaxed = interest.max(0);
+    let mut tax = Fraction::zero();
+    for (rate, earned) in earlier {
+        let later = (interest - earned.rounded()).clamp(0, untaxed);
+        tax = tax.plus(&rate.scaled(untaxed - later, 1));
+        untaxed = later;
+    }
+
+    tax.plus(&last.scaled(untaxed, 1)).rounded()
 }
 
 /// The interest, tax and overdraft interest that the auditor expects for one settlement period of a deposit.
@@ -355,9 +379,16 @@ impl<'b> DepositAudit<'_, 'b> {
         let overdraft_minor = owed.rounded();
         let tax_minor = match &terms.tax {
             None => 0,
-            Some(tax) => parse_rate(rates.on(rate_of, tax)?)?
-                .scaled(interest_minor.max(0), 1)
-                .rounded(),
+            Some(tax) => {
+                let mut earlier = Vec::new();
+                for (rate, part) in &period.taxed {
+                    let earned = part.value(self.account.opened, rate_of, paid_on, terms, rates)?;
+                    earlier.push((parse_rate(*rate)?, earned.plus(&carry.0)));
+                }
+
+                let last = period.tax.or_else(|| rates.on(rate_of, tax))?;
+                tax_on(interest_minor, &earlier, &parse_rate(last)?)
+            }
         };
 
         let left = |exact: &Fraction, settled: i128| match terms.remainder {
@@ -463,8 +494,13 @@ impl<'b> DepositAudit<'_, 'b> {
 
 /// The sum of daily balances (minor units × days) in one settlement period. The sum is kept per rate, or per tier if
 /// the rate is only fixed on the settlement day.
+#[derive(Clone)]
 struct Period<'b> {
     from: Date,
+    /// The tax rate of the last day.
+    tax: Option<RateText<'b>>,
+    /// Each earlier tax rate, with the period as it was when that rate ended.
+    taxed: Vec<(RateText<'b>, Period<'b>)>,
     by_rate: BTreeMap<RateText<'b>, i128>,
     by_tier: BTreeMap<usize, i128>,
     overdrawn: BTreeMap<RateText<'b>, i128>,
@@ -474,6 +510,8 @@ impl<'b> Period<'b> {
     fn begin(from: Date) -> Self {
         Self {
             from,
+            tax: None,
+            taxed: Vec::new(),
             by_rate: BTreeMap::new(),
             by_tier: BTreeMap::new(),
             overdrawn: BTreeMap::new(),
@@ -488,6 +526,15 @@ impl<'b> Period<'b> {
         terms: &'b DepositTerms,
         rates: &Rates<'b>,
     ) -> Option<()> {
+        if let Some(tax) = &terms.tax {
+            let today = rates.on(day, tax)?;
+            if let Some(ended) = self.tax.replace(today).filter(|before| *before != today) {
+                let mut taxed = std::mem::take(&mut self.taxed);
+                taxed.push((ended, self.clone()));
+                self.taxed = taxed;
+            }
+        }
+
         // Count from the period start because 30/360 is not additive.
         let interest_days =
             days(terms.days, self.from, next_day(day)) - days(terms.days, self.from, day);

@@ -7,7 +7,7 @@ use jiff::civil::Date;
 
 use crate::Report;
 use crate::calendar::{adjust, days, days_between, months_later, next_day};
-use crate::deposits::{Rates, compare_interest, parse_rate};
+use crate::deposits::{Rates, compare_interest, parse_rate, tax_on};
 use crate::fraction::Fraction;
 use crate::input::{
     Account, AuditInput, DayCount, Entry, Kind, NoticeRecord, Product, RateRef, Term, TimeDeposit,
@@ -114,12 +114,32 @@ impl<'b> DepositReplay<'b> {
         })
     }
 
-    fn pay(&mut self, day: Date, interest: &Fraction) -> Option<i128> {
-        let interest = interest.rounded();
-        let tax = match &self.deposit.tax {
-            Some(tax) => self.rate(day, tax)?.scaled(interest.max(0), 1).rounded(),
-            None => 0,
+    /// Returns the tax on `interest`, which was earned evenly from the start until `day`. `term` counts the days, unless
+    /// they are calendar days.
+    fn tax(&self, day: Date, interest: &Fraction, term: Option<&Term>) -> Option<i128> {
+        let Some(tax) = &self.deposit.tax else {
+            return Some(0);
         };
+        let count = |to| match term {
+            Some(term) => self.interest_days(term, to),
+            None => days_between(self.start, to),
+        };
+
+        let mut earlier = Vec::new();
+        let mut rate = self.rate(self.start, tax);
+        for change in self.rates.changes(tax, self.start, day) {
+            let earned = interest.scaled(count(change).into(), i32::try_from(count(day)).ok()?);
+            earlier.extend(rate.map(|ended| (ended, earned)));
+            rate = self.rate(change, tax);
+        }
+
+        let last = rate.or_else(|| self.rate(day, tax))?;
+        Some(tax_on(interest.rounded(), &earlier, &last))
+    }
+
+    fn pay(&mut self, day: Date, interest: &Fraction, term: Option<&Term>) -> Option<i128> {
+        let tax = self.tax(day, interest, term)?;
+        let interest = interest.rounded();
         let sums = self.paid.entry(day).or_default();
         *sums = (sums.0 + interest, sums.1 + tax);
 
@@ -167,7 +187,7 @@ impl<'b> DepositReplay<'b> {
                     applied_from = self.principal;
 
                     let interest = self.withdraw(-minor, day)?;
-                    self.pay(day, &interest)?;
+                    self.pay(day, &interest, self.elapsed_term(day))?;
                 }
 
                 self.principal = (self.principal + minor).max(0);
@@ -212,7 +232,7 @@ impl<'b> DepositReplay<'b> {
             self.bearing(self.principal) * i128::from(self.interest_days(term, day)),
             YEAR,
         );
-        let net = self.pay(day, &earned)?;
+        let net = self.pay(day, &earned, Some(term))?;
         (self.principal, self.start) = if term.renews {
             (self.principal + net, day)
         } else {
@@ -250,13 +270,17 @@ impl<'b> DepositReplay<'b> {
         );
     }
 
+    /// Returns the deposit's term if its months have elapsed by `day`.
+    fn elapsed_term(&self, day: Date) -> Option<&'b Term> {
+        let term = self.deposit.term.as_ref()?;
+        (months_later(self.start, term.months.into())? <= day).then_some(term)
+    }
+
     /// Returns the interest due on a withdrawal of `minor` on `day`, in unrounded minor units; `None` if a rate is
     /// missing or invalid. For a notice deposit, also marks the day's notice as used and updates the forfeitures.
     fn withdraw(&mut self, minor: i128, day: Date) -> Option<Fraction> {
         let current = self.rate(day, &self.deposit.current)?;
-        if let Some(term) = &self.deposit.term
-            && months_later(self.start, term.months.into())? <= day
-        {
+        if let Some(term) = self.elapsed_term(day) {
             // Between the unadjusted and the adjusted maturity.
             let rate = self.term_rate(day)?;
             return Some(rate.scaled(

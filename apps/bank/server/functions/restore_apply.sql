@@ -434,6 +434,18 @@ BEGIN
 END
 $$;
 
+-- An event number up to which the restored unit has the same events as the replaced database, whose histories agree
+-- until `fork`. Transactions do not commit in the order of their numbers, and clocks differ, so a margin is left.
+CREATE OR REPLACE FUNCTION last_event_before(fork timestamptz)
+RETURNS bigint
+LANGUAGE sql STABLE AS $$
+    SELECT greatest(
+        (SELECT max(first_entry) FROM postings WHERE created_at < fork - interval '10 minutes'),
+        (SELECT max(event) FROM closed_days WHERE closed_at < fork - interval '10 minutes'),
+        0
+    )
+$$;
+
 -- The hook. Returns the numbers of replayed and discarded records, by kind.
 CREATE OR REPLACE FUNCTION reconcile_restore(request jsonb)
 RETURNS TABLE (outcome text, kind text, count bigint)
@@ -451,11 +463,13 @@ BEGIN
     END IF;
 
     -- On a discarded branch, `to` is the time of the fork. The platform's probe has the time of the last commit.
-    INSERT INTO restores (restore, restored_to, is_complete)
+    INSERT INTO restores (restore, restored_to, is_complete, event, events_kept_through)
     VALUES (
         operation,
         greatest((request ->> 'to')::timestamptz, (SELECT written_at FROM dujiang.probe WHERE NOT is_promotion)),
-        (request ->> 'is_complete')::boolean
+        (request ->> 'is_complete')::boolean,
+        nextval('entry_number'),
+        CASE WHEN request ->> 'purpose' = 'clone' THEN 0 ELSE last_event_before((request ->> 'to')::timestamptz) END
     )
     ON CONFLICT DO NOTHING;
 

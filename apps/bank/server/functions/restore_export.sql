@@ -364,6 +364,38 @@ LANGUAGE sql STABLE AS $$
     SELECT 'hold_release', hold::text, NULL FROM holds WHERE state = 'released' AND ended_at >= $1
 $$;
 
+-- Fails if the archive has deleted postings that a restore needs. The facts, and the check of the day before them, come
+-- from postings in the database.
+CREATE OR REPLACE FUNCTION require_unarchived(since timestamptz)
+RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF since - interval '24 hours' <= archived_until() THEN
+        RAISE EXCEPTION 'a unit has archived its postings until %; restore to a time at least one day later',
+            archived_until();
+    END IF;
+END
+$$;
+
+-- The platform's `precheck` hook. It raises the refusals of the archive while the units still serve.
+CREATE OR REPLACE FUNCTION precheck_restore(request jsonb)
+RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    since CONSTANT timestamptz := request ->> 'since';
+BEGIN
+    PERFORM require_unarchived(since);
+
+    -- The slots of a unit's splits are those of its family. See the fact `deleted_before_split`.
+    IF request ->> 'role' = 'live'
+        AND EXISTS (SELECT FROM splits WHERE last_deletion_at >= since)
+        AND EXISTS (SELECT FROM splits WHERE (kept + lost) && (request ->> 'slots')::int4multirange)
+    THEN
+        RAISE EXCEPTION 'postings were archived between that time and a split; restore all units of that split';
+    END IF;
+END
+$$;
+
 -- The hook. It selects the facts by the stage of the restore, and by the role of this database.
 CREATE OR REPLACE FUNCTION export_restore_facts(request jsonb)
 RETURNS TABLE (kind text, key text, body jsonb)
@@ -378,10 +410,8 @@ DECLARE
     slots CONSTANT int4multirange := request ->> 'slots';
     own_slots CONSTANT int4multirange := request ->> 'own_slots';
 BEGIN
-    -- The facts, and the check of the day before them, come from postings in the database.
-    IF NOT is_promotion AND since - interval '24 hours' <= archived_until() THEN
-        RAISE EXCEPTION 'a unit has archived its postings until %; restore to a time at least one day later',
-            archived_until();
+    IF NOT is_promotion THEN
+        PERFORM require_unarchived(since);
     END IF;
 
     IF request ->> 'stage' = 'check' THEN

@@ -57,6 +57,9 @@ const FROZEN: &[(i32, &str)] = &[
     (41, include_str!("../migrations/041_payment_files.sql")),
     (42, include_str!("../migrations/042_moved_holders.sql")),
     (43, include_str!("../migrations/043_loss_value_dates.sql")),
+    (45, include_str!("../migrations/045_withholding.sql")),
+    (46, include_str!("../migrations/046_restore_events.sql")),
+    (47, include_str!("../migrations/047_archive_rechecks.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only

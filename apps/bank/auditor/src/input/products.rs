@@ -60,7 +60,7 @@ pub struct DepositTerms {
     pub whole_units: bool,
     /// Whether the fraction that is left after rounding settled interest is carried into the next period or discarded.
     pub remainder: Remainder,
-    /// The rate of the tax withheld from interest, as of the settlement day; `None` if no tax is withheld.
+    /// The rate of the tax withheld from the interest of each day; `None` if no tax is withheld.
     pub tax: Option<RateRef>,
     /// The annual interest rate on a negative balance; `None` if an overdraft bears no interest.
     pub overdraft: Option<RateRef>,
@@ -155,7 +155,7 @@ pub struct TimeDeposit {
     pub whole_units: bool,
     /// Notices in chronological order; at most one is active at a time.
     pub notices: Vec<NoticeRecord>,
-    /// Withholding tax rate, evaluated on the payment date.
+    /// The rate of the tax withheld from the interest of each day.
     pub tax: Option<RateRef>,
     /// For an imported deposit, the term that was running on its account's opening date.
     pub takeover: Option<DepositTakeover>,

@@ -21,12 +21,12 @@ use crate::general_ledger::Event;
 use crate::money::{Currency, Money};
 use crate::rules::calendar::{BusinessDays, tomorrow};
 use crate::rules::fixed_term::FixedDeposit;
-use crate::rules::interest::percentage_of;
 use crate::rules::notice::{Notice, NoticeDeposit, NoticeError, NoticeRates};
 use crate::rules::product::ProductKind;
+use crate::rules::tax::withheld_for_term;
 use crate::rules::terms::TermTier;
 use crate::rules::withdrawal::InterestBreakdown;
-use crate::rules::{PostedRates, Rate, RateSource, RuleError};
+use crate::rules::{Interest, PostedRates, Rate, RateSource, RuleError};
 
 /// What a customer currently holds in a time deposit: the principal, with its running term or its withdrawal notices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -393,8 +393,9 @@ impl TimeDeposit<'_> {
             ends: Some(on),
             ..deposit
         };
-        let interest_minor = floored(&deposit, day, posted).accrued(on)?.rounded()?;
-        let tax_minor = withholding_tax(interest_minor, tax.as_ref(), on, posted)?;
+        let earning = floored(&deposit, day, posted);
+        let interest_minor = earning.accrued(on)?.rounded()?;
+        let tax_minor = withholding_tax(interest_minor, (deposit.opened, on), tax.as_ref(), posted, |day| earning.accrued(day))?;
         let payout = Payout {
             key_day: day,
             on,
@@ -478,7 +479,7 @@ impl TimeDeposit<'_> {
         posted: &PostedRates,
         ledger: PostingRules<'_>,
     ) -> Result<Withdrawal, ProcessingError> {
-        let (earned, rest, tax) = match (self.holding.on(on), self.kind) {
+        let (earned, rest, tax_minor) = match (self.holding.on(on), self.kind) {
             (
                 Holding::FixedTerm { deposit, renews },
                 ProductKind::FixedTerm {
@@ -487,6 +488,7 @@ impl TimeDeposit<'_> {
             ) => {
                 let current = current_rate.on(on, posted)?;
                 let earned = floored(&deposit, on, posted).withdraw(minor, on, current)?;
+                let tax_minor = withholding_tax(earned.interest_minor()?, (deposit.opened, on), tax.as_ref(), posted, |day| deposit.earned_before(&earned, day))?;
                 let mut rest = deposit;
                 rest.principal.minor -= minor;
                 (
@@ -495,7 +497,7 @@ impl TimeDeposit<'_> {
                         deposit: rest,
                         renews,
                     },
-                    tax.as_ref(),
+                    tax_minor,
                 )
             }
             (
@@ -525,14 +527,13 @@ impl TimeDeposit<'_> {
                         deposit: rest,
                         notice: later,
                     },
-                    None,
+                    0,
                 )
             }
             _ => return Err(ProcessingError::ProductMismatch),
         };
 
         let interest_minor = earned.interest_minor()?;
-        let tax_minor = withholding_tax(interest_minor, tax, on, posted)?;
         let rest = Some(rest).filter(|rest| rest.principal().minor > 0);
         let mut postings =
             self.adjust_accrual(rest.as_ref(), interest_minor, on, posted, ledger)?;
@@ -675,15 +676,13 @@ struct Payout {
     tax_minor: i64,
 }
 
-/// Computes withholding tax at the payment date's rate. Negative interest is not taxed.
+/// Computes the tax on the interest of the days `span`; see [`withheld_for_term`].
 fn withholding_tax(
     interest_minor: i64,
+    span: (Date, Date),
     tax: Option<&RateSource>,
-    on: Date,
     posted: &PostedRates,
-) -> Result<i64, ProcessingError> {
-    Ok(match tax {
-        Some(tax) => percentage_of(interest_minor.max(0), tax.on(on, posted)?)?,
-        None => 0,
-    })
+    earned_before: impl Fn(Date) -> Result<Interest, RuleError>,
+) -> Result<i64, RuleError> {
+    tax.map_or(Ok(0), |tax| withheld_for_term(interest_minor, span, (tax, posted), earned_before))
 }

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::money::{Currency, Money};
 use crate::rules::calendar::tomorrow;
-use crate::rules::interest::percentage_of;
+use crate::rules::tax::{EarlierRate, Withholding, withheld};
 use crate::rules::terms::{Fixing, Remainder, ResolvedRates};
-use crate::rules::{Interest, RuleError};
+use crate::rules::{Interest, Rate, RuleError};
 
 /// Accrued, unsettled interest of one account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,9 +32,12 @@ pub struct Accrual {
     /// The rounded interest that has already been booked in the general ledger for the current settlement period, in
     /// minor units.
     booked_minor: i64,
+    #[serde(default, skip_serializing_if = "Withholding::is_untaxed")]
+    withholding: Withholding,
 }
 
-/// Storage representation of an [`Accrual`]. Excludes the amount posted by [`Accrual::book`].
+/// Storage representation of an [`Accrual`]. Excludes the amount posted by [`Accrual::book`], and the
+/// [`Accrual::withholding`], which only deposits have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccrualParts {
     /// The first day of the current interest period, which runs until the next settlement.
@@ -80,6 +83,7 @@ impl Accrual {
             overdraft: Interest::ZERO,
             minor_days: Vec::new(),
             booked_minor: 0,
+            withholding: Withholding::default(),
         }
     }
 
@@ -109,6 +113,7 @@ impl Accrual {
             overdraft,
             minor_days,
             booked_minor: 0,
+            withholding: Withholding::default(),
         }
     }
 
@@ -128,6 +133,16 @@ impl Accrual {
             overdraft,
             minor_days: self.minor_days.clone(),
         }
+    }
+
+    /// Returns the tax rates of the current interest period.
+    pub fn withholding(&self) -> &Withholding {
+        &self.withholding
+    }
+
+    /// Restores the stored tax rates of the current interest period.
+    pub fn set_withholding(&mut self, withholding: Withholding) {
+        self.withholding = withholding;
     }
 
     /// Returns the currency in which the interest accrues.
@@ -168,20 +183,38 @@ impl Accrual {
             .balance_basis
             .of(Money::zero(self.currency).checked_add(balance)?);
 
-        match resolved.terms.fixing {
-            Fixing::SettlementDay if interest_base >= 0 => {
-                next.accumulate_balance(to, interest_base, resolved)?;
+        for end in resolved.tax_changes(self.until, to).chain([to]) {
+            if end > next.until {
+                next.apply_tax_rate(resolved.tax(next.until)?);
             }
-            _ => {
-                for change in resolved.changes(self.until, to) {
-                    next.accrue_segment(change, interest_base, resolved)?;
+
+            match resolved.terms.fixing {
+                Fixing::SettlementDay if interest_base >= 0 => {
+                    next.accumulate_balance(end, interest_base, resolved)?;
                 }
-                next.accrue_segment(to, interest_base, resolved)?;
+                _ => {
+                    for change in resolved.changes(next.until, end) {
+                        next.accrue_segment(change, interest_base, resolved)?;
+                    }
+                    next.accrue_segment(end, interest_base, resolved)?;
+                }
             }
         }
 
         *self = next;
         Ok(())
+    }
+
+    /// Makes `rate` the tax rate of the days that are accrued next.
+    fn apply_tax_rate(&mut self, rate: Rate) {
+        if rate != self.withholding.rate && self.until > self.from {
+            self.withholding.earlier.push(EarlierRate {
+                rate: self.withholding.rate,
+                exact: self.exact,
+                minor_days: self.minor_days.clone(),
+            });
+        }
+        self.withholding.rate = rate;
     }
 
     /// Accrues credit or overdraft interest up to `to` at the rate of the span's first day.
@@ -257,22 +290,23 @@ impl Accrual {
     /// Returns the unrounded interest that the customer has earned since the last settlement, excluding overdraft
     /// interest. Balances that await the settlement day's rate are priced at the rate of `on`.
     pub fn value(&self, on: Date, resolved: &ResolvedRates<'_>) -> Result<Interest, RuleError> {
-        if self.minor_days.is_empty() {
-            return Ok(self.exact);
+        price(self.exact, &self.minor_days, on, resolved)
+    }
+
+    /// Returns the tax on the period's `interest_minor`, which is settled at the rates of `on`.
+    fn tax(&self, interest_minor: i64, on: Date, resolved: &ResolvedRates<'_>) -> Result<i64, RuleError> {
+        let mut earlier = Vec::new();
+        for ended in &self.withholding.earlier {
+            earlier.push((ended.rate, price(ended.exact, &ended.minor_days, on, resolved)?));
         }
 
-        let (rates, _) = resolved.rates(on)?;
-        if rates.len() != self.minor_days.len() {
-            return Err(RuleError::TiersChanged);
-        }
-
-        let year = resolved.terms.day_count.year();
-        self.minor_days
-            .iter()
-            .zip(rates)
-            .try_fold(self.exact, |sum, (minor_days, rate)| {
-                sum.plus(Interest::earned(*minor_days, *rate, year)?)
-            })
+        // A period without a day can still have interest from a legacy system.
+        let last = if self.until == self.from {
+            resolved.tax(on)?
+        } else {
+            self.withholding.rate
+        };
+        withheld(interest_minor, &earlier, last)
     }
 
     /// Returns the amount to post so that the posted total equals the rounded accrued interest, and records that amount
@@ -324,8 +358,7 @@ impl Accrual {
         let value = self.value(rate_date, resolved)?;
         let interest_minor = value.rounded()?;
 
-        // Negative interest is not taxed.
-        let tax_minor = percentage_of(interest_minor.max(0), resolved.tax(rate_date)?)?;
+        let tax_minor = self.tax(interest_minor, rate_date, resolved)?;
         let interest = Money::new(interest_minor, self.currency);
         let tax = Money::new(tax_minor, self.currency);
         let overdraft = Money::new(self.overdraft.rounded()?, self.currency);
@@ -354,3 +387,23 @@ impl Accrual {
         Ok(settled)
     }
 }
+
+/// Adds to `exact` the interest on each tier's `minor_days` at the rates of `on`.
+fn price(exact: Interest, minor_days: &[i128], on: Date, resolved: &ResolvedRates<'_>) -> Result<Interest, RuleError> {
+        if minor_days.is_empty() {
+            return Ok(exact);
+        }
+
+        let (rates, _) = resolved.rates(on)?;
+        if rates.len() != minor_days.len() {
+            return Err(RuleError::TiersChanged);
+        }
+
+        let year = resolved.terms.day_count.year();
+        minor_days
+            .iter()
+            .zip(rates)
+            .try_fold(exact, |sum, (minor_days, rate)| {
+                sum.plus(Interest::earned(*minor_days, *rate, year)?)
+            })
+    }

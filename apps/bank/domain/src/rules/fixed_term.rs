@@ -118,6 +118,22 @@ impl FixedDeposit {
         Ok(earned)
     }
 
+    /// Returns the part of a withdrawal's interest that was earned before `day`.
+    pub(crate) fn earned_before(&self, earned: &InterestBreakdown, day: Date) -> Result<Interest, RuleError> {
+        let mut sum = Interest::ZERO;
+        for part in &earned.parts {
+            let count = match part.reason {
+                RateReason::Agreed => self.count,
+                _ => TermCount::ActualDays,
+            };
+            let days = count.days(part.from, day.clamp(part.from, part.to))?;
+            let minor_days = i128::from(part.minor) * i128::from(days);
+            sum = sum.plus(Interest::earned(minor_days, part.rate, DayCount::Act360.year())?)?;
+        }
+
+        Ok(sum)
+    }
+
     /// Returns the interest accrued before `on`, assuming the deposit is held to maturity.
     pub fn accrued(&self, on: Date) -> Result<Interest, RuleError> {
         let to = on.clamp(self.opened, self.maturity()?);

@@ -15,6 +15,7 @@ pub mod product;
 pub mod rate;
 pub mod replay;
 pub mod settlement;
+pub mod tax;
 pub mod terms;
 pub mod value_date;
 pub mod withdrawal;

@@ -45,6 +45,18 @@ impl RateSource {
         })
     }
 
+    /// Returns the rate of the day `from`, and each rate that is published for a later day before `to`, with its first
+    /// day. Days before the first publication have no rate.
+    pub fn rates_between(&self, from: Date, to: Date, posted: &PostedRates) -> Vec<(Date, Rate)> {
+        let history = self.posted_name().and_then(|name| posted.named(name));
+        let changes = history.into_iter().flat_map(|history| history.changes(from, to));
+
+        std::iter::once(from)
+            .chain(changes)
+            .filter_map(|day| Some((day, self.on(day, posted).ok()?)))
+            .collect()
+    }
+
     /// True if the rate with its spread, before any floor, is below zero on the day `from` or on a later day.
     fn goes_below_zero(&self, from: Date, posted: &PostedRates) -> bool {
         match self {
@@ -159,7 +171,7 @@ pub struct InterestTerms {
     /// or dropped.
     #[serde(default)]
     pub remainder: Remainder,
-    /// Withholding tax rate, evaluated on the settlement day.
+    /// Withholding tax rate. Interest is taxed at the rate of the day on which it is earned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tax: Option<RateSource>,
     /// The annual interest rate on a negative balance, which is looked up for each day; `None` if an overdraft bears no
@@ -452,6 +464,11 @@ impl<'terms> ResolvedRates<'terms> {
     /// The days after `from` and before `to` on which a rate changes.
     pub(crate) fn changes(&self, from: Date, to: Date) -> impl Iterator<Item = Date> {
         self.rates.changes(from, to)
+    }
+
+    /// The days after `from` and before `to` on which the tax rate changes.
+    pub(crate) fn tax_changes(&self, from: Date, to: Date) -> impl Iterator<Item = Date> {
+        self.tax.changes(from, to)
     }
 
     /// Returns the rate of the tax that is withheld from interest on the day `on`. Fails if the rates were not looked

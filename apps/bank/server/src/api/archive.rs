@@ -17,10 +17,12 @@ use crate::common::input;
 const MONTHS: &str = "
     SELECT json_build_object(
         'month', to_char(last_day, 'YYYY-MM'), 'state', state, 'postings', postings, 'deleted_postings', deleted_postings,
-        'files', files, 'bytes', bytes, 'error', coalesce(file_error, error),
+        'files', files, 'suspect_files', suspect_files, 'bytes', bytes, 'error', coalesce(file_error, error),
         'waiting', CASE WHEN state IN ('written', 'deleting') THEN deletion_obstacle(months) END)
     FROM archive_months AS months, LATERAL (
-        SELECT count(*) AS files, coalesce(sum(bytes), 0) AS bytes, min(error) AS file_error FROM archive_files WHERE month = months.last_day
+        SELECT count(*) AS files, coalesce(sum(bytes), 0) AS bytes, min(error) AS file_error,
+            count(*) FILTER (WHERE error IS NOT NULL OR checked_at < months.copy_lost_at) AS suspect_files
+        FROM archive_files WHERE month = months.last_day
     ) AS stored
     ORDER BY last_day DESC";
 
@@ -37,6 +39,9 @@ pub(super) struct ArchiveMonth {
     deleted_postings: u64,
     /// The number of files.
     files: u64,
+    /// The number of files that may have only one copy: their last check has failed, or another file has lost a copy since.
+    #[serde(default)]
+    suspect_files: u64,
     /// The size of one copy of the files.
     bytes: u64,
     /// Why no posting is being deleted now.
@@ -90,12 +95,14 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
     let mut rows = Vec::new();
     let mut notes = Vec::new();
     let mut has_failed = false;
+    let mut has_suspects = false;
     for (unit, months) in units {
         for month in months.iter().flatten() {
             let numbers = [
                 month.postings,
                 month.deleted_postings,
                 month.files,
+                month.suspect_files,
                 month.bytes,
             ];
             let mut row = vec![
@@ -107,6 +114,7 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
             rows.push(row);
 
             has_failed |= month.error.is_some();
+            has_suspects |= month.suspect_files > 0;
             if let Some(note) = month.error.as_ref().or(month.waiting.as_ref()) {
                 notes.push(format!("{unit}, {}: {note}", month.month).into());
             }
@@ -127,6 +135,13 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
             Text::new(
                 "The archive has errors; follow the runbook BackgroundJobFailing",
                 "归档出错，请按运维手册 BackgroundJobFailing 处理",
+            ),
+        ),
+        None if has_suspects => (
+            ReportStatus::Failed,
+            Text::new(
+                "A copy was lost, so more files may have only one copy; the bank is checking and repairing all files",
+                "有副本丢失，其他文件可能也只剩一个副本；银行正在校验并修复所有文件",
             ),
         ),
         None if rows.is_empty() => (
@@ -151,6 +166,7 @@ fn report(units: &UnitResponses<Vec<ArchiveMonth>>) -> AppReport {
             column("Postings", "记账笔数", true),
             column("Only in files", "已移出数据库", true),
             column("Files", "文件数", true),
+            column("Copies in doubt", "副本存疑", true),
             column("Bytes", "字节数", true),
         ],
         rows,

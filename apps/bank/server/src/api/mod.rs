@@ -27,6 +27,7 @@ mod orders;
 mod pacs008;
 mod pain001;
 mod payee;
+mod payee_limit;
 mod payments;
 mod postings;
 mod receivables;

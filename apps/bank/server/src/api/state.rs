@@ -1,11 +1,12 @@
 //! State and settings shared by all request handlers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use dujiang_sdk::{Batcher, Code, Problem};
 use tokio::sync::Semaphore;
 
 use super::gaps::GapCache;
+use super::payee_limit::PayeeLookups;
 use super::xml::XmlWorker;
 use crate::clearing::adapter::ClearingConfig;
 use crate::clearing::iso20022::BankIdentity;
@@ -28,6 +29,7 @@ pub(crate) struct ApiState {
     /// payments.
     pub(crate) event_readers: Arc<Semaphore>,
     pub(super) gaps: GapCache,
+    pub(super) payee_lookups: Mutex<PayeeLookups>,
     pub(crate) identity: BankIdentity,
     pub(crate) clearing: Option<ClearingConfig>,
     /// Whether customers must complete know-your-customer (KYC) verification before opening accounts.
@@ -50,6 +52,7 @@ impl ApiState {
             xml: XmlWorker::default(),
             event_readers: Arc::new(Semaphore::new(READERS_MAX)),
             gaps: GapCache::default(),
+            payee_lookups: Mutex::default(),
             identity,
             clearing,
             require_kyc,

@@ -14,6 +14,12 @@ const PAGE: &str = "
     WHERE (month, number) > (coalesce($1::date, '-infinity'), $2::integer)
         AND month <= (SELECT max(last_day) FROM archive_months WHERE delete_after IS NOT NULL)
     ORDER BY month, number LIMIT 5000";
+/// Makes all files due for a check, because the file `$2` of the month `$1` has lost a copy. Does nothing if that loss was
+/// suspected already, so that the checks do not start over with each file.
+const SUSPECT_ALL: &str = "
+    UPDATE archive_months SET copy_lost_at = now() WHERE EXISTS (
+        SELECT FROM archive_files JOIN archive_months AS own ON own.last_day = month
+        WHERE month = $1 AND number = $2 AND coalesce(checked_at >= own.copy_lost_at, true))";
 const RECORD_CHECK: &str = "UPDATE archive_files SET checked_at = now(), error = $4 WHERE month = $1 AND number = $2 AND sha256 = $3";
 
 /// A transaction of one statement with its parameters.
@@ -94,8 +100,13 @@ impl ArchiveFile {
     /// Reads the file, repairs its copies, and records the result. Returns the rows if two regions have the file.
     pub async fn check(&self, unit: &UnitContext) -> Result<Vec<ArchivedEntry>, Failure> {
         let files = unit.unit().files();
-        let result = match files.repair(&self.stored).await {
-            Ok(()) => self.read(files).await.map(|(_, rows)| rows),
+        let repaired = files.repair(&self.stored).await;
+        if matches!(repaired, Ok(true)) {
+            unit.write(&Query(SUSPECT_ALL, &[&self.month, &self.number])).await?;
+        }
+
+        let result = match repaired {
+            Ok(_) => self.read(files).await.map(|(_, rows)| rows),
             Err(error) => Err(self.unavailable(&error)),
         };
 

@@ -56,11 +56,16 @@ const DELETE: &str = "SELECT delete_archived_postings($1, $2)";
 const ADVANCE_DELETION: &str = "UPDATE archive_months SET deleted_through = $2 WHERE last_day = $1";
 const FINISH_DELETION: &str = "UPDATE archive_months SET state = 'archived' WHERE last_day = $1";
 const RECORD_ERROR: &str = "UPDATE archive_months SET error = $2 WHERE last_day = $1";
-/// Selects a file whose check is due: before its postings are deleted, every 30 days, and a minute after a failure.
+/// Selects a file whose check is due: before its postings are deleted, every 30 days, after any file has lost a copy, and a
+/// minute after a failure. One file is checked each minute in any case, which reveals the loss of a whole repository.
 const NEXT_CHECK: &str = "
     SELECT file.* FROM archive_months AS months, LATERAL (
         SELECT * FROM archive_files WHERE month = months.last_day
-            AND checked_at < greatest(now() - interval '30 days', CASE WHEN delete_after <= now() THEN delete_after END)
+            AND checked_at < greatest(
+                now() - interval '30 days', CASE WHEN delete_after <= now() THEN delete_after END, copy_lost_at, (
+                    SELECT now() WHERE NOT EXISTS (
+                        SELECT FROM archive_months AS other
+                        WHERE (SELECT max(checked_at) FROM archive_files WHERE month = other.last_day) > now() - interval '1 minute')))
         ORDER BY checked_at LIMIT 1
     ) AS file
     UNION ALL (

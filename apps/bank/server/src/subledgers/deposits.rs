@@ -1,7 +1,7 @@
 //! Daily interest accrual on current accounts: loads a slice, applies the domain's rules and stores the
 //! results.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
 use dujiang_bank_domain::AccountNumber;
@@ -12,7 +12,8 @@ use dujiang_bank_domain::end_of_day::posting::AccountRef;
 use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
 use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_bank_domain::rules::replay::Movement;
-use dujiang_bank_domain::rules::{InterestTerms, Opening, Timeline};
+use dujiang_bank_domain::rules::tax::Withholding;
+use dujiang_bank_domain::rules::{InterestTerms, Opening, Rate, Timeline};
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 use tokio_postgres::Row;
@@ -67,7 +68,7 @@ const ROWS: &str = "
     SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on, imported_interest_minor,
         (balance_minor - coalesce(later.minor, 0))::bigint AS balance_minor, backdated.account IS NOT NULL AS backdated,
         until, period, exact_minor, exact_atoms, balance_days::text[] AS balance_days,
-        settled_interest_minor, settled_tax_minor, booked_minor, paid_to, floored_until,
+        settled_interest_minor, settled_tax_minor, booked_minor, paid_to, floored_until, withholding::text, taxed_until,
         overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor
     FROM slice LEFT JOIN later USING (account) LEFT JOIN backdated USING (account) LEFT JOIN accrual USING (account)
         LEFT JOIN paid_elsewhere USING (account)
@@ -97,36 +98,38 @@ const MOVEMENTS: &str = "
     WHERE entries.account = ANY($1) AND entries.booking_day <= $2::date
         AND NOT (postings.account = entries.account AND kind IN ('interest', 'interest_tax'))
     ORDER BY entry";
-/// Stores the accrual states of accounts, and skips accounts that are already processed for the day `$14`.
+/// Stores the accrual states of accounts, and skips accounts that are already processed for the day `$15`.
 ///
 /// The statement also records the day of the last customer activity. An entry without an explicit general ledger key is
 /// always customer activity, so only the other entries need a lookup of their posting.
 ///
-/// Both this statement and [`INSERT`] set `floored_until` to `until`; see [`has_unfloored_interest`].
+/// Both this statement and [`INSERT`] set `floored_until` and `taxed_until` to `until`; see [`has_unfloored_interest`] and
+/// [`resume_withholding`].
 const UPDATE: &str = "
     UPDATE deposit_state SET until = $1::date, floored_until = $1::date, period = new.period, exact_minor = new.exact_minor,
         exact_atoms = new.exact_atoms, balance_days = new.balance_days::numeric[],
+        withholding = new.withholding::jsonb, taxed_until = $1::date,
         settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
         overdraft_minor = owed, overdraft_atoms = owed_atoms, settled_overdraft_minor = charged, booked_overdraft_minor = owed_booked,
         last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND EXISTS (
-            SELECT FROM account_entries AS entries WHERE entries.account = new.account AND booking_day = $14::date
+            SELECT FROM account_entries AS entries WHERE entries.account = new.account AND booking_day = $15::date
                 AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
             OFFSET 0
-        ) THEN $14::date ELSE last_activity_on END
+        ) THEN $15::date ELSE last_activity_on END
     FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
-        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
-        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)
-    WHERE deposit_state.account = new.account AND deposit_state.until <= $14::date
+        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[], $14::text[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked, withholding)
+    WHERE deposit_state.account = new.account AND deposit_state.until <= $15::date
     RETURNING 1";
 const INSERT: &str = "
     INSERT INTO deposit_state (account, until, floored_until, period, exact_minor, exact_atoms, balance_days,
         settled_interest_minor, settled_tax_minor, booked_minor, last_activity_on,
-        overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor)
+        overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor, withholding, taxed_until)
     SELECT account, $1::date, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1,
-        owed, owed_atoms, charged, owed_booked
+        owed, owed_atoms, charged, owed_booked, withholding::jsonb, $1::date
     FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
-        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
-        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)
+        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[], $14::text[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked, withholding)
     RETURNING 1";
 
 /// Returns the first account in a range that [`accrue_slice`] would process for `day`; `None` if the range has no such
@@ -259,7 +262,8 @@ pub(crate) async fn rows<'c>(
         let Some(on_day) = terms.of(&account)? else {
             continue;
         };
-        if account.backdated || has_unfloored_interest(&account, day, catalog)? {
+        let knows_tax = resume_withholding(&mut account, day, catalog)?;
+        if account.backdated || !knows_tax || has_unfloored_interest(&account, day, catalog)? {
             corrected.push((rows.len(), account.agreement()));
         }
 
@@ -332,6 +336,38 @@ fn has_unfloored_interest(
     Ok(false)
 }
 
+/// Completes a state that version 0.1 or 0.2 has stored, which lacks the tax rates of its period. Returns false if the
+/// account's tax rate has ever changed. Those versions taxed a whole period at its last rate, so the interest must then be
+/// recomputed from the opening day, which also corrects the tax of settled periods.
+fn resume_withholding(account: &mut DepositAccount, day: Date, catalog: &Catalog) -> Result<bool, Failure> {
+    let is_stale = |state: &DepositState| account.taxed_until != Some(state.accrual.until());
+    if !account.state.as_ref().is_some_and(is_stale) {
+        return Ok(true);
+    }
+
+    let (product, agreement) = account.agreement();
+    let history = catalog
+        .line(&product)?
+        .interest(&agreement, day)
+        .map_err(|error| internal_error(&error))?;
+
+    let mut rates = BTreeSet::new();
+    for terms in history.iter().flat_map(Timeline::iter) {
+        match &terms.value.tax {
+            Some(tax) => {
+                let published = tax.rates_between(account.opened, day, &catalog.rates);
+                rates.extend(published.into_iter().map(|(_, rate)| rate));
+            }
+            None => rates.extend([Rate::ZERO]),
+        }
+    }
+
+    if let Some((state, rate)) = account.state.as_mut().zip(rates.first()) {
+        state.accrual.set_withholding(Withholding::at(*rate));
+    }
+    Ok(rates.len() <= 1)
+}
+
 /// Writes the result of an interest calculation, whether for a daily accrual or an account closure: the postings, and
 /// the accounts' new accrual and overdraft states.
 pub(crate) async fn save(
@@ -367,6 +403,8 @@ pub(crate) struct DepositAccount {
     state: Option<DepositState>,
     /// The end of the last accrual that a version later than 0.1 has stored; `None` if there was no such accrual.
     floored_until: Option<Date>,
+    /// The end of the last accrual that has stored its tax rates.
+    taxed_until: Option<Date>,
 }
 
 impl DepositAccount {
@@ -393,6 +431,7 @@ impl DepositAccount {
             paid_to: row.try_get("paid_to")?,
             state: state(row, currency)?,
             floored_until: row.try_get("floored_until")?,
+            taxed_until: row.try_get("taxed_until")?,
         })
     }
 
@@ -559,8 +598,13 @@ fn state(
         minor_days,
     };
 
+    let mut accrual = Accrual::from_parts(parts, currency);
+    if let Some(json) = row.try_get("withholding")? {
+        accrual.set_withholding(serde_json::from_str(json).map_err(|error| internal_error(&error))?);
+    }
+
     Ok(Some(DepositState {
-        accrual: Accrual::from_parts(parts, currency),
+        accrual,
         settled: Totals {
             interest_minor: row.try_get("settled_interest_minor")?,
             tax_minor: row.try_get("settled_tax_minor")?,
@@ -587,6 +631,7 @@ struct Columns {
     booked: Vec<i64>,
     /// Overdraft interest: the accrual's minor units and atoms, then the settled and booked totals.
     overdraft: [Vec<i64>; 4],
+    withholding: Vec<Option<String>>,
 }
 
 impl Columns {
@@ -615,10 +660,14 @@ impl Columns {
         self.tax.push(state.settled.tax_minor);
         self.booked.push(state.booked_minor);
 
+        let withholding = Some(state.accrual.withholding()).filter(|tax| !tax.is_untaxed());
+        let json = withholding.map(serde_json::to_string).transpose();
+        self.withholding.push(json.map_err(|error| internal_error(&error))?);
+
         Ok(())
     }
 
-    /// Writes the accrual states with the statement `sql`. `processed_day` is the parameter `$14` of [`UPDATE`], and is
+    /// Writes the accrual states with the statement `sql`. `processed_day` is the parameter `$15` of [`UPDATE`], and is
     /// `None` for an insert. Fails if another transaction has already processed one of the accounts.
     async fn write(
         &self,
@@ -646,6 +695,7 @@ impl Columns {
                 .iter()
                 .map(|column| column as &(dyn ToSql + Sync)),
         );
+        params.push(&self.withholding);
         params.extend(processed_day.map(|day| day as &(dyn ToSql + Sync)));
 
         let written = tx.query(sql, &params).await?;

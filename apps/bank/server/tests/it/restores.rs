@@ -1,5 +1,6 @@
 //! Tests that a restore neither creates nor loses money, and issues no identifier twice.
 
+mod events;
 mod lost_postings;
 mod payouts;
 

@@ -436,3 +436,30 @@ fn notice_accrual_forfeits_lapsed_days() {
 
     fixture.check();
 }
+
+#[test]
+fn change_of_tax_rate_divides_the_term() {
+    let kind = kind(
+        r#"{"type": "fixed_term", "months": [12], "rates": [{"from_months": 12, "rate": {"fixed": "1.5%"}}],
+        "current_rate": {"posted": {"name": "current"}}, "count": "whole_months", "renews": false,
+        "partial_withdrawal": true, "tax": {"posted": {"name": "tax"}}}"#,
+    );
+    let mut fixture = open(&kind, date(2024, 1, 1), 12, false);
+    for (from, rate) in [(date(2020, 1, 1), "20%"), (date(2024, 8, 15), "5%"), (date(2025, 1, 1), "0%")] {
+        fixture.posted.publish("tax", from, rate.parse().unwrap()).unwrap();
+    }
+    let withheld = |fixture: &Fixture<'_>| -> Vec<i64> {
+        let postings = fixture.postings.iter();
+        let taxes = postings.filter(|posting| posting.key.kind == PostingKind::InterestTax);
+        taxes.map(|posting| posting.lines[0].entry.amount.minor).collect()
+    };
+
+    // An early withdrawal of 48,000 yuan earns 0.20 yuan a day: 45.40 · 20 % + 3.40 · 5 %.
+    fixture.run_until(date(2024, 9, 1));
+    assert_eq!(fixture.withdraw(4_800_000), Ok(4_880));
+
+    // The rest earns 780 yuan, of which 7 months and 14 days precede the change: 485.33 · 20 % + 294.67 · 5 %.
+    fixture.run_until(date(2025, 1, 1));
+    assert_eq!(withheld(&fixture), [925, 11_180]);
+    fixture.check();
+}

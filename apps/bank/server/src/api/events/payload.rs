@@ -34,7 +34,7 @@ pub(crate) struct Event {
     #[serde(rename = "type")]
     #[schema(example = "dujiang.bank.posting")]
     kind: String,
-    /// What the event concerns: an account number, a customer number or a business day.
+    /// What the event concerns: an account number, a customer number, a business day or a restore.
     subject: String,
     /// Creation time.
     #[schema(value_type = String, format = DateTime)]
@@ -45,7 +45,8 @@ pub(crate) struct Event {
     pub(super) number: i64,
 }
 
-/// The details of one event of the bank's feed: a posting, a closed day, an opened account, a state change or a hold.
+/// The details of one event of the bank's feed: a posting, a closed day, an opened account, a state change, a hold or
+/// a retraction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum Data {
@@ -59,6 +60,8 @@ pub(crate) enum Data {
     StateChanged(StateChanged),
     /// A hold was placed or ended.
     Hold(HoldChanged),
+    /// A restore, or a promotion without proof, has changed the unit's history.
+    Retracted(Retracted),
 }
 
 /// The details of the event for a new posting. They show the posting as it was created, without later changes of its
@@ -159,6 +162,14 @@ pub(crate) struct HoldChanged {
     /// The ID of the posting that debited the held funds; only for a captured hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     capture: Option<Uuid>,
+}
+
+/// Retracts all earlier events above a cursor. Drop those events, and read the feed again from that cursor: it has each
+/// event that still holds. Skip this event when it then arrives a second time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct Retracted {
+    /// The cursor. The events up to this `id` are unchanged.
+    after: i64,
 }
 
 impl Event {
@@ -286,6 +297,12 @@ impl Event {
             row.try_get("account")?,
             Data::Hold(changed),
         )
+    }
+
+    /// Builds the `events-retracted` event from the row of a restore.
+    pub(super) fn retracted(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
+        let after = row.try_get("events_kept_through")?;
+        Self::new(unit, row, "events-retracted", row.try_get("restore")?, Data::Retracted(Retracted { after }))
     }
 
     /// Builds the `day-closed` event from the row of the closed business day.

@@ -60,6 +60,9 @@ const ENDED_HOLDS: &str = "
     SELECT ending_event AS number, account, hold, amount_minor, currency, state, capture,
         (extract(epoch FROM ended_at) * 1000000)::bigint AS created_us
     FROM holds WHERE ending_event > $1 AND ending_event <= $2 ORDER BY ending_event LIMIT $3";
+const RESTORES: &str = "
+    SELECT event AS number, restore, events_kept_through, (extract(epoch FROM at) * 1000000)::bigint AS created_us
+    FROM restores WHERE event > $1 AND event <= $2 ORDER BY event LIMIT $3";
 /// Writes a WAL record so that the transaction's commit waits for the sync set. After that commit, everything that the
 /// transaction has read is durable.
 const AWAIT_REPLICATION: &str = "SELECT pg_logical_emit_message(true, 'dujiang.events', '')";
@@ -67,12 +70,13 @@ const AWAIT_REPLICATION: &str = "SELECT pg_logical_emit_message(true, 'dujiang.e
 type Decoder = fn(&UnitId, &Row) -> Result<Event, Failure>;
 
 /// The query and the row decoder for each type of event other than postings.
-const SOURCES: [(&str, Decoder); 5] = [
+const SOURCES: [(&str, Decoder); 6] = [
     (DAYS, Event::day_closed),
     (OPENED, Event::account_opened),
     (CHANGED, Event::state_changed),
     (PLACED, Event::hold_changed),
     (ENDED_HOLDS, Event::hold_changed),
+    (RESTORES, Event::retracted),
 ];
 
 /// Selects the events to read from a unit's event feed: where to continue, how many events to return, and how long to

@@ -254,4 +254,11 @@ async fn payer_confirms_a_payee_of_any_unit() {
     ] {
         assert_eq!(world.get_as(token, &path).await.brief(), expected, "{path}");
     }
+
+    // The customer has made four lookups. Only those can be repeated once the limit is reached.
+    for (guess, expected) in (0..27).zip([422; 26].into_iter().chain([403])) {
+        let path = at(&payee, &format!("/payee?name=Li{guess}"));
+        assert_eq!(world.get_as(&token, &path).await.status, expected, "{path}");
+    }
+    assert_eq!(world.get_as(&token, &at(&payee, "/payee")).await.status, 200);
 }

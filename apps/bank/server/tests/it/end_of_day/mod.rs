@@ -16,6 +16,7 @@ mod overdrafts;
 mod receivables;
 mod reversals;
 mod set_aside;
+mod tax;
 pub(crate) mod teller;
 mod time_deposits;
 mod units;

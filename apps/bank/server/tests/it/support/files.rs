@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use dujiang_pki::{Acceptor, AllowedPeers, TlsListener};
@@ -13,7 +14,7 @@ use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_types::{Code, Problem};
 use tokio::net::TcpListener;
 
-/// The content of the files by name.
+/// The content of the files by name. The key `lost/NAME` marks a file that has only one copy.
 pub(crate) type StoredFiles = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
 /// Serves files until the test ends, and returns the port.
@@ -43,6 +44,12 @@ async fn read(State(files): State<StoredFiles>, Path(name): Path<String>) -> Res
     }
 }
 
-async fn write(State(files): State<StoredFiles>, Path(name): Path<String>, content: Bytes) {
-    files.lock().unwrap().insert(name, content.into());
+async fn write(State(files): State<StoredFiles>, Path(name): Path<String>, content: Bytes) -> StatusCode {
+    let mut files = files.lock().unwrap();
+    let had_lost_copy = files.remove(&format!("lost/{name}")).is_some();
+    if files.insert(name, content.into()).is_none() || had_lost_copy {
+        StatusCode::CREATED
+    } else {
+        StatusCode::NO_CONTENT
+    }
 }

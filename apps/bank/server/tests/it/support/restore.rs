@@ -2,10 +2,10 @@
 
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{
-    Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
+    Peer, PeerRole, Precheck, Purpose, Reconciliation, ReconciliationReport,
 };
 use dujiang_postgres::PostgresError;
-use dujiang_postgres::reconciliation::Reconciler;
+use dujiang_postgres::reconciliation::{Reconciler, precheck};
 use dujiang_sdk::testing::DATABASE;
 use dujiang_types::Secret;
 use dujiang_types::hooks::ReconcileHooks;
@@ -140,6 +140,22 @@ impl World {
         verify(true).await;
         let approved = post(&checker, &approval, json!({})).await;
         assert_eq!(approved.status, 201, "{approved:?}");
+    }
+
+    /// Asks the serving `unit` about a restore of only the unit `restored`, and returns the reason for a refusal.
+    pub(crate) async fn precheck(&self, unit: usize, restored: usize, to: Timestamp) -> Option<String> {
+        let role = if unit == restored { PeerRole::Replaced } else { PeerRole::Live };
+        let request = Precheck {
+            to,
+            slots: self.peer(restored, role).slots,
+            live_slots: Vec::new(),
+            own_slots: self.peer(unit, role).slots,
+            role,
+        };
+
+        let session = self.units[unit].postgres.admin().await;
+        let hook = hooks().precheck.unwrap();
+        precheck(&session, DATABASE, &hook, &request).await.unwrap()
     }
 
     /// Like [`Self::restore`], but returns the error if the restore fails. The units then stay closed.
