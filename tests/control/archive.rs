@@ -497,3 +497,36 @@ async fn rotation_starts_a_backup_and_keeps_records_readable() {
     assert!(StoreBackup::open(&sealed, &SealingKey::generate()).is_err());
     server.get(&format!("/v1/operations/{operation}")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn restore_keeps_an_invoice_that_no_pass_has_archived() {
+    let (mut server, _) = start().await;
+    let first = this_month(&server);
+    pass_days(&server, 32).await;
+    let month = Month::of(server.clock.now().as_second());
+    let backup = download_backup(&server).await;
+
+    let adjustment = "/v1/adjustments/outage?scope=emei";
+    let credit = json!({"spec": {"invoice": format!("emei-{first}"), "amount": "-1.00", "reason": "outage"}});
+    server.put(adjustment, &credit).await;
+    work(&server, 1).await;
+
+    // A pass runs shortly before the month ends, so the next pass is not due when the invoice is issued.
+    let left_s = month.seconds().end - server.clock.now().as_second();
+    for seconds in [left_s.unsigned_abs().saturating_sub(60), 90, 60] {
+        server.advance(Duration::from_secs(seconds)).await;
+    }
+    let invoice = format!("/v1/invoices/emei-{month}?scope=emei");
+    let issued = server.get(&invoice).await["spec"].take();
+    assert_eq!(issued["adjustments"]["outage"], credit["spec"]);
+
+    restore_from(&mut server, &backup).await;
+    assert_eq!(server.get(&invoice).await["spec"], issued);
+    pass_days(&server, 0).await;
+    assert_eq!(server.get(&invoice).await["spec"], issued);
+
+    // The operator repeats the changes since the backup.
+    let repeated = server.put(adjustment, &credit).await;
+    assert_eq!(repeated["status"]["billed_in"], format!("emei-{month}"));
+}

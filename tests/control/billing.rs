@@ -9,6 +9,7 @@ use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::InvoiceSpec;
 use dujiang_iaas::kinds::Meter;
 use dujiang_store::Txn;
+use jiff::SignedDuration;
 use reqwest::Method;
 use serde_json::json;
 
@@ -57,6 +58,34 @@ async fn finished_month_is_invoiced_once() {
     server.kill();
     server.restart().await;
     assert_eq!(revisions(&server), issued);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn leader_with_a_wrong_clock_bills_the_time_of_the_other_hosts() {
+    const AHEAD: Duration = Duration::from_secs(40 * 86_400);
+    let mut server = TestServer::paused().await;
+    make_cloud(&server).await;
+    server.advance(SECOND).await;
+    let stopped_at = server.clock.now();
+
+    // The outage has lasted ten minutes, but the clock of the new leader, on the host `a`, is also 40 days ahead.
+    server.kill();
+    server.clock.advance(600 * SECOND + AHEAD);
+    server.restart().await;
+    server.advance(SECOND).await;
+    for (host, error) in [("a", Duration::ZERO), ("b", AHEAD), ("c", AHEAD)] {
+        let report = json!({"dc": host, "session": "1", "sequence": 1, "units": {}, "instances": {}, "renew": {},
+            "clock": server.clock.now() - error});
+        let request = server.request(Method::POST, &format!("/v1/agents/{host}/report"));
+        assert_eq!(request.json(&report).send().await.unwrap().status(), 200);
+    }
+    server.advance(SECOND).await;
+
+    let entry = server.app().store().get("billing/clock").await.unwrap();
+    let billed_until: i64 = serde_json::from_slice(&entry.unwrap().value).unwrap();
+    let expected = stopped_at + SignedDuration::from_secs(602);
+    assert!((billed_until - expected.as_second()).abs() <= 1, "{billed_until}, not {expected}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@ use dujiang_iaas::billing::metering::{BillingClock, Metering, ScanTime, Transiti
 use dujiang_service::lock;
 use dujiang_store::Txn;
 
+use crate::clock::{agreed_time, awaits_hosts};
 use crate::usage::{self, CLOCK_KEY};
 
 /// The resolution of billing time, in milliseconds. After a resource changes, the scan for usage waits this long, so
@@ -50,7 +51,10 @@ impl Controller for UsageRecorder {
         let scanner = lock(&self.scanner).take();
         let mut scanner = match scanner {
             Some(scanner) => scanner.unchanged_until(changed_ms.unwrap_or(cluster.now_ms())),
-            None => Scanner::load(cluster).await?,
+            None => match Scanner::load(cluster).await? {
+                Some(scanner) => scanner,
+                None => return Ok(Action::RequeueAfter(Duration::from_millis(RESOLUTION_MS))),
+            },
         };
 
         let action = scanner.scan(cluster).await?;
@@ -76,19 +80,25 @@ struct Scanner {
 }
 
 impl Scanner {
-    async fn load(cluster: &Cluster) -> ApiResult<Self> {
+    /// Resumes from the store. Returns `None` while the time that has passed since cannot be confirmed yet.
+    async fn load(cluster: &Cluster) -> ApiResult<Option<Self>> {
         let stored = usage::stored_time(cluster).await?;
+        let has_gap = stored > 0 && cluster.now().as_second() > stored + CHECKPOINT_S;
+        if has_gap && awaits_hosts(cluster) {
+            return Ok(None);
+        }
+
         let metering = Metering::resume(usage::intervals(cluster, None).await?);
 
-        Ok(Self {
+        Ok(Some(Self {
             changes: cluster.cache.replay(),
             inventory: Inventory::default(),
             metering,
-            clock: BillingClock::start(cluster.now(), stored),
+            clock: BillingClock::start(agreed_time(cluster), stored),
             started_ms: cluster.now_ms(),
             stored,
             previous: stored,
-        })
+        }))
     }
 
     /// Records that no resource changed until shortly before `changed_ms`, by advancing `previous`. A removal carries

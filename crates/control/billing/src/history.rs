@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::archive::Period;
 use dujiang_api::{Kind as _, Object};
-use dujiang_control_core::archive::{self, ArchiveState, Collection, Description};
+use dujiang_control_core::archive::{self, Archive, ArchiveState, Collection, Description, Record};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, codec};
@@ -16,8 +16,8 @@ use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec};
 use dujiang_store::{Entry, Result, Txn, resources};
-use dujiang_types::Code;
-use jiff::Timestamp;
+use dujiang_types::{Code, Revision};
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The most usage intervals in one page. This keeps a page well below the size limit of a store value.
@@ -195,6 +195,36 @@ pub(crate) async fn invoices(
         .iter()
         .map(resources::decode::<InvoiceSpec>)
         .collect::<Result<_>>()?)
+}
+
+/// Writes a new invoice to the archive's index, where [`lost_invoice`] finds it. This precedes the invoice's publication,
+/// so that no restore of the store can lose an invoice that a tenant has seen. Without a repository, the store has no
+/// backups either, and nothing is written.
+pub(crate) async fn preserve(cluster: &Cluster, invoice: &Object<InvoiceSpec>, month: Month) -> ApiResult<()> {
+    let state = ArchiveState::read(cluster).await?;
+    let Some((state, repository)) = state.zip(archive::repository_of(cluster)?) else {
+        return Ok(());
+    };
+
+    let entry = Entry {
+        key: invoice.key(),
+        value: serde_json::to_vec(invoice).map_err(ApiError::internal)?.into(),
+        revision: Revision(0),
+        created: Revision(0),
+        lease: None,
+    };
+    let description = Description {
+        at: last_second(month),
+        scope: invoice.scope().clone(),
+        ..Description::default()
+    };
+    let record = Record::new(&cluster.unguarded_snapshot(), &entry, &description);
+
+    // S3 rejects a lock that ends in the past.
+    let retention = SignedDuration::from_hours(24 * i64::from(repository.spec.archive.retention_days));
+    let retain_until = (record.at + retention).max(cluster.now() + SignedDuration::from_hours(1));
+    let archive = Archive::open(cluster, &state)?;
+    archive.write(&Archive::index_name(&entry.key), &[record], retain_until).await
 }
 
 /// Looks in the archive for an invoice that was issued but is no longer in the store. Only a month that ended before a

@@ -10,7 +10,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
-use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec, TenantSpec};
+use dujiang_iaas::kinds::{AdjustmentSpec, AdjustmentStatus, InvoiceSpec, TenantSpec};
 use dujiang_iaas::money::Decimal;
 use dujiang_store::Txn;
 use dujiang_types::scope::name_of;
@@ -150,14 +150,17 @@ async fn issue(
     }
 
     let mut adjustments = cluster.resources.list::<AdjustmentSpec>().await?;
-    adjustments
-        .retain(|adjustment| *adjustment.scope() == scope && adjustment.status.billed_in.is_none());
+    adjustments.retain(|adjustment| *adjustment.scope() == scope);
 
     // The tenant may already have received the archived invoice, so reuse it instead of computing a new invoice.
     if let Some(invoice) = history::lost_invoice(cluster, month, &scope.id_of(&name)).await? {
         adjustments.retain(|adjustment| invoice.spec.adjustments.contains_key(adjustment.name()));
+        let lost = lost_adjustments(&invoice, &adjustments);
+        adjustments.retain(|adjustment| adjustment.status.billed_in.is_none());
+        adjustments.extend(lost);
         return store(cluster, invoice.with_revision(Revision(0)), adjustments).await;
     }
+    adjustments.retain(|adjustment| adjustment.status.billed_in.is_none());
     adjustments.truncate(ADJUSTMENTS_MAX);
 
     let lines = adjustments
@@ -179,7 +182,28 @@ async fn issue(
     invoice.metadata.uid = Uuid::new_v4().to_string();
     invoice.metadata.created_at = Some(cluster.now());
 
+    Box::pin(history::preserve(cluster, &invoice, month)).await?;
     store(cluster, invoice, adjustments).await
+}
+
+/// Rebuilds the adjustments that `invoice` has billed, and that are not among `stored`. After a restore, people repeat
+/// their changes, and would otherwise have such an adjustment billed a second time.
+fn lost_adjustments(invoice: &Object<InvoiceSpec>, stored: &[Object<AdjustmentSpec>]) -> Vec<Object<AdjustmentSpec>> {
+    let mut lost = Vec::new();
+    for (name, line) in &invoice.spec.adjustments {
+        if stored.iter().all(|adjustment| adjustment.name() != name) {
+            let spec = AdjustmentSpec {
+                invoice: invoice.scope().id_of(&line.invoice),
+                ..line.clone()
+            };
+            let mut adjustment = Resource::new(name.clone(), spec, AdjustmentStatus::default()).in_scope(invoice.scope());
+            adjustment.metadata.uid = Uuid::new_v4().to_string();
+            adjustment.metadata.created_at = invoice.metadata.created_at;
+            lost.push(adjustment);
+        }
+    }
+
+    lost
 }
 
 async fn store(

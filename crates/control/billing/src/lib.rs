@@ -2,6 +2,7 @@
 //!
 //! The arithmetic is in `dujiang_iaas::billing`; this crate connects it to the store and the API server.
 
+mod clock;
 mod controller;
 mod handlers;
 mod history;
