@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 
 use crate::error::PostgresError;
 use crate::logged_tables::{ensure_trigger, list_unlogged};
+use crate::read_only::end_notification_backlog;
 use crate::replica::Replica;
 use crate::settings::ROLE_READ_ONLY;
 use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
@@ -97,6 +98,7 @@ impl Replica {
 
             self.terminate_blockers(&session).await?;
             self.terminate_interfering_readers(&session).await?;
+            end_notification_backlog(&session).await?;
             self.repair_fence(&session).await?;
 
             ensure_trigger(&session).await?;

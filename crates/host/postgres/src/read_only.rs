@@ -14,6 +14,13 @@ use crate::sql::{Session, field, identifier};
 const SIDE_EFFECTS: &str = "^(pg_(try_)?advisory_.*|pg_notify|pg_logical_emit_message|pg_(cancel|terminate)_backend\
     |txid_current|pg_current_xact_id)$";
 
+/// An SQL condition: more than 8 MiB of notifications are queued. Measuring the queue also removes the notifications that
+/// no listener needs any more.
+const HAS_NOTIFICATION_BACKLOG: &str = "pg_notification_queue_usage() > 0.001";
+/// An SQL condition on a session: it may be sending notifications, or listening without receiving them. PostgreSQL has no
+/// privilege for `LISTEN` or `NOTIFY`, and does not show who listens.
+const MAY_FILL_QUEUE: &str = "(state <> 'idle' OR wait_event = 'ClientWrite')";
+
 /// A query for the read-only sessions to terminate: sessions that block another role's session, that have written
 /// (every role may alter itself), or that are in a transaction while a recovery conflict stalls replay. The query reads
 /// no table, so it needs no lock itself.
@@ -28,6 +35,28 @@ pub(crate) fn interfering_sql(is_reader: &str) -> String {
         OR backend_xid IS NOT NULL
         OR xact_start IS NOT NULL AND EXISTS (SELECT FROM sessions WHERE backend_type = 'startup'
             AND (wait_event_type IN ('Lock', 'BufferPin') OR wait_event LIKE 'RecoveryConflict%')))")
+}
+
+/// Terminates the read-only sessions and feed consumers that may have caused a backlog of notifications, and waits for
+/// their end. Returns whether the backlog remains, in which case the application itself retains the notifications.
+pub(crate) async fn end_notification_backlog(session: &Session) -> Result<bool, PostgresError> {
+    let backlog = format!("SELECT WHERE {HAS_NOTIFICATION_BACKLOG}");
+    if !session.exists("measure the notifications", &backlog).await? {
+        return Ok(false);
+    }
+
+    // All sessions get the signal before the first wait.
+    for wait_ms in [0, 1_000] {
+        let terminate = format!(
+            "SELECT pid, pg_terminate_backend(pid, {wait_ms}) FROM pg_stat_activity
+             WHERE (usename = '{ROLE_READ_ONLY}' OR starts_with(usename, 'dujiang_feed_')) AND {MAY_FILL_QUEUE}"
+        );
+        for pid in session.column::<i32>("terminate sessions", &terminate).await? {
+            tracing::warn!(pid, "terminating a read-only session, because notifications pile up");
+        }
+    }
+
+    session.exists("measure the notifications", &backlog).await
 }
 
 impl Replica {

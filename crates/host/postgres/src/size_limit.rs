@@ -17,6 +17,7 @@ use dujiang_service::lock;
 use dujiang_types::validation::join;
 
 use crate::error::{PostgresError, file_error};
+use crate::read_only::end_notification_backlog;
 use crate::replica::Replica;
 use crate::settings::{ROLE_AGENT, ROLE_READ_ONLY};
 use crate::space::{SpaceLimits, SpaceStatus, Usage};
@@ -26,9 +27,6 @@ use crate::write_restriction::{self, Installed, Restriction, terminate};
 /// SQL that limits how long a write restriction waits for the running transactions of a table, before it terminates
 /// them.
 const CONFIGURE_SESSION: &str = "SET lock_timeout = '200ms'";
-/// A query that returns a row if more than 8 MiB of notifications are queued. Measuring the queue also removes the
-/// notifications that no listener needs any more.
-const HAS_NOTIFICATION_BACKLOG: &str = "SELECT WHERE pg_notification_queue_usage() > 0.001";
 
 impl Replica {
     /// The database's size, limits and write restriction, as of the last [`Self::enforce_space`]. Does no I/O. Without
@@ -160,7 +158,7 @@ impl Replica {
             ..SpaceStatus::default()
         };
         if limits != SpaceLimits::default() {
-            let usage = self.measure_usage().await?;
+            let usage = self.measure_usage(session).await?;
             let used = self.counted_bytes(&usage);
             status.used_bytes = Some(used);
 
@@ -213,18 +211,10 @@ impl Replica {
         }
         write_restriction::add_triggers(session).await?;
 
-        // `LISTEN` and `NOTIFY` need no privilege, so readers could otherwise put 8 GiB on a disk that tenants share.
-        if session
-            .exists("read the statistics", HAS_NOTIFICATION_BACKLOG)
-            .await?
-        {
-            terminate(session, &format!("usename = '{ROLE_READ_ONLY}'")).await?;
-        }
-
         // The statements that were running have grown the database until now. That growth does not count toward the margin.
         let mut used = status.used_bytes.unwrap_or_default();
         if stored.is_none() {
-            used = self.counted_bytes(&self.measure_usage().await?);
+            used = self.counted_bytes(&self.measure_usage(session).await?);
         }
 
         let margin = status.limits.margin_bytes();
@@ -261,11 +251,14 @@ impl Replica {
         Ok(())
     }
 
-    async fn measure_usage(&self) -> Result<Usage, PostgresError> {
+    /// Measures the data directory. Queued notifications count only if the application retains them, because a reader
+    /// could otherwise make the database refuse writes.
+    async fn measure_usage(&self, session: &Session) -> Result<Usage, PostgresError> {
+        let counts_notifications = end_notification_backlog(session).await?;
         let pgdata = self.pgdata();
         // Not `run_blocking`: a long measurement must not delay the replica's state file.
         let measure = tokio::task::spawn_blocking(move || {
-            Usage::measure(&pgdata).map_err(file_error("measure", &pgdata))
+            Usage::measure(&pgdata, counts_notifications).map_err(file_error("measure", &pgdata))
         });
 
         measure

@@ -131,7 +131,7 @@ pub(crate) struct Usage {
 impl Usage {
     /// Measures a data directory by reading file sizes. Unlike a query, this sees every kind of file, and waits for no
     /// lock.
-    pub(crate) fn measure(pgdata: &Path) -> io::Result<Self> {
+    pub(crate) fn measure(pgdata: &Path, counts_notifications: bool) -> io::Result<Self> {
         let mut usage = Self::default();
         let pg_wal = pgdata.join("pg_wal");
         // Each directory with the process that owns it. A parallel query keeps its temporary files in a directory.
@@ -139,6 +139,10 @@ impl Usage {
 
         // PostgreSQL removes files and directories meanwhile.
         while let Some((dir, dir_owner)) = pending.pop() {
+            if !counts_notifications && dir == pgdata.join("pg_notify") {
+                continue;
+            }
+
             let is_wal = dir.starts_with(&pg_wal);
             for entry in files::if_exists(fs::read_dir(&dir))?.into_iter().flatten() {
                 let entry = entry?;
@@ -208,7 +212,8 @@ mod tests {
             fs::write(path, vec![0; bytes]).unwrap();
         }
 
-        let usage = Usage::measure(dir.path()).unwrap();
+        assert_eq!(Usage::measure(dir.path(), false).unwrap().data, 1);
+        let usage = Usage::measure(dir.path(), true).unwrap();
         assert_eq!(usage.counted_bytes(40), 3);
         assert_eq!(usage.counted_bytes(30), 13);
 

@@ -199,26 +199,34 @@ async fn full_disk_restricts_a_database_without_a_limit() {
 }
 
 #[tokio::test]
-async fn reader_cannot_retain_notifications_beyond_the_limit() {
+async fn notifications_count_only_if_the_application_retains_them() {
     let dir = temp_dir();
     let database = Box::pin(Database::new(dir.path())).await;
-    let reader = database.node.connect_as("dujiang_readonly").await.unwrap();
-    for sql in [
-        "SET idle_in_transaction_session_timeout = 0; LISTEN news",
-        "BEGIN",
-    ] {
-        reader.batch_execute(sql).await.unwrap();
+    let listen = async |client: &Client, end: &str| {
+        let listen = "SET idle_in_transaction_session_timeout = 0; LISTEN news";
+        client.batch_execute(listen).await.unwrap();
+        client.batch_execute("BEGIN").await.unwrap();
+        client.batch_execute(end).await.is_ok()
+    };
+    let notify = "SELECT pg_notify('news', n || repeat('x', 7000)) FROM generate_series(1, 1500) AS n";
+
+    // A failed transaction retains the queue too.
+    let open = database.node.connect_as("dujiang_readonly").await.unwrap();
+    let failed = database.node.connect_as("dujiang_readonly").await.unwrap();
+    let idle = database.node.connect_as("dujiang_readonly").await.unwrap();
+    assert!(listen(&open, "SELECT").await && !listen(&failed, "SELECT 1 / 0").await);
+    database.run(notify).await;
+
+    assert!(!database.check().await.is_limit_reached());
+    database.run("INSERT INTO small VALUES (3)").await;
+    for (reader, survives) in [(open, false), (failed, false), (idle, true)] {
+        assert_eq!(reader.batch_execute("ROLLBACK").await.is_ok(), survives);
     }
 
-    database
-        .run("SELECT pg_notify('news', n || repeat('x', 7000)) FROM generate_series(1, 1500) AS n")
-        .await;
-    database
-        .check_until(
-            "the end of the reader and the restriction",
-            async |status| reader.is_closed() && !status.is_limit_reached(),
-        )
-        .await;
+    let own = database.node.connect().await.unwrap();
+    assert!(listen(&own, "SELECT").await);
+    database.run(notify).await;
+    assert!(database.check().await.is_limit_reached());
 }
 
 #[tokio::test]
