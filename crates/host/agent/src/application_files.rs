@@ -23,9 +23,10 @@ use dujiang_service::lock;
 use dujiang_types::units_file::{FILE_BYTES_MAX, FILES_PORT};
 use dujiang_types::validation::join;
 use dujiang_types::{Code, Problem};
+use futures_util::future::try_join_all;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cache::ResourceCache;
 use crate::file_quota::{FileQuota, UploadError};
@@ -42,6 +43,8 @@ const LIMITS: Limits = Limits {
 const UPLOADS_MAX: usize = 4;
 /// The time limit for storing a new file. The SDK waits longer, so that the application receives the agent's error.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a repair waits to learn whether every copy is intact.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY: Duration = Duration::from_secs(1);
 
 struct Endpoint {
@@ -163,17 +166,17 @@ impl Endpoint {
         Arc::clone(locks.entry(application.to_owned()).or_default())
     }
 
-    /// Stores a new file within the application's quota, or repairs the copies of an existing file.
+    /// Stores a new file within the application's quota, or repairs the copies of an existing file. Returns whether a copy
+    /// had to be written.
     async fn store(
         &self,
         quota: FileQuota,
         targets: Vec<Arc<FileRepository>>,
         name: String,
         content: Bytes,
-    ) -> Result<(), UploadError> {
+    ) -> Result<bool, UploadError> {
         let deadline = Instant::now() + UPLOAD_TIMEOUT;
-        if application_files::get(&targets, &name).await.is_ok() {
-            let repaired = application_files::put(&targets, &name, &content).await;
+        if let Some(repaired) = repair(&targets, &name, &content).await {
             return repaired.map_err(UploadError::File);
         }
 
@@ -195,12 +198,25 @@ impl Endpoint {
         };
 
         match timeout_at(deadline, upload).await {
-            Ok(Ok(result)) => result,
+            Ok(Ok(result)) => result.map(|()| true),
             _ => Err(UploadError::File(FileError::NotStored(format!(
                 "one of these repositories does not respond: {names}"
             )))),
         }
     }
+}
+
+/// Replaces the missing and damaged copies of a file, and returns whether there were any. `None` if the file is new.
+async fn repair(targets: &[Arc<FileRepository>], name: &str, content: &[u8]) -> Option<Result<bool, FileError>> {
+    application_files::get(targets, name).await.ok()?;
+
+    // A repository that hangs must not delay the error, which comes from `put`.
+    let reads = targets.chunks(1).map(|one| application_files::get(one, name));
+    let copies = timeout(COPIES_TIMEOUT, try_join_all(reads)).await;
+    let has_lost_copy = matches!(copies, Ok(Err(_)));
+
+    let stored = application_files::put(targets, name, content).await;
+    Some(stored.map(|()| has_lost_copy))
 }
 
 async fn handle(
@@ -227,7 +243,9 @@ async fn handle(
             }
         };
         let stored = endpoint.store(quota, repositories, name, content).await;
-        stored.map(|()| StatusCode::NO_CONTENT.into_response())
+        stored.map(|is_written| {
+ if is_written { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
+})
     } else {
         let content = application_files::get(&repositories, &name).await;
         content.map(Vec::into_response).map_err(UploadError::File)
@@ -252,6 +270,31 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn repair_tells_whether_a_copy_was_lost() {
+        // The SHA-256 of `abc`.
+        const NAME: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let dir = tempfile::tempdir().unwrap();
+        let targets = ["east", "west"].map(|region| {
+            let path = dir.path().join(region);
+            std::fs::create_dir(&path).unwrap();
+            let spec = json!({"path": path, "files": {"region": region, "applications": ["shop"]}});
+            FileRepository::new(region, &serde_json::from_value(spec).unwrap())
+        });
+        let repaired = async || repair(&targets, NAME, b"abc").await.map(Result::unwrap);
+
+        assert_eq!(repaired().await, None);
+        application_files::put(&targets, NAME, b"abc").await.unwrap();
+        assert_eq!(repaired().await, Some(false));
+
+        let copy = dir.path().join("west/files/ba").join(NAME);
+        std::fs::remove_file(&copy).unwrap();
+        assert_eq!(repaired().await, Some(true));
+        std::fs::write(&copy, "abd").unwrap();
+        assert_eq!(repaired().await, Some(true));
+        assert_eq!(std::fs::read(copy).unwrap(), b"abc");
+    }
 
     #[test]
     fn only_listed_applications_store_files() {

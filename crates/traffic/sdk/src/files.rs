@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use dujiang_types::Problem;
-use reqwest::{RequestBuilder, Response};
+use reqwest::{RequestBuilder, Response, StatusCode};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::error::Unspecified;
 use ring::hmac::{self, HMAC_SHA256};
@@ -152,12 +152,11 @@ impl Files {
     }
 
     /// Checks every copy of a file, and replaces each missing or damaged copy. Fails unless repositories in two regions
-    /// have the file afterwards.
-    pub async fn repair(&self, file: &StoredFile) -> Result<(), FileError> {
+    /// have the file afterwards. Returns whether a copy was replaced, which is a reason to check the other files too.
+    pub async fn repair(&self, file: &StoredFile) -> Result<bool, FileError> {
         let content = self.download(file).await?;
-        send(self.http.put(self.url_of(file)).body(content))
-            .await
-            .map(drop)
+        let response = send(self.http.put(self.url_of(file)).body(content)).await?;
+        Ok(response.status() == StatusCode::CREATED)
     }
 
     async fn download(&self, file: &StoredFile) -> Result<Vec<u8>, FileError> {
