@@ -571,3 +571,39 @@ async fn earlier_credentials_are_limited_or_refused_with_a_remedy() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn metrics_have_the_latest_expiry_of_each_operator() {
+    let server = TestServer::with_platform().await;
+    for name in ["li", "wang"] {
+        create_user(&server, name, ROLES).await;
+    }
+    let remaining_days = async || -> Vec<(String, i64)> {
+        let response = server.request(Method::GET, "/metrics").send().await;
+        let text = response.unwrap().text().await.unwrap();
+        let prefix = "dujiang_control_operator_certificate_expiry_timestamp_seconds{operator=\"";
+        let series = text
+            .lines()
+            .filter_map(|line| line.strip_prefix(prefix)?.split_once("\"} "));
+        series
+            .map(|(name, expiry)| {
+                let expiry: i64 = expiry.split('.').next().unwrap().parse().unwrap();
+                (
+                    name.to_owned(),
+                    (expiry + 3_600 - server.clock.now().as_second()) / 86_400,
+                )
+            })
+            .collect()
+    };
+
+    for (name, days) in [("li", 30), ("li", 90), ("li", 30), ("wang", 1)] {
+        let request = certified(&server, name, days * DAY).get(server.url("/v1/status"));
+        assert!(succeeds(request).await, "{name}");
+    }
+    assert_eq!(remaining_days().await, [("li".to_owned(), 90)]);
+
+    assert!(succeeds(server.request(Method::DELETE, "/v1/users/li")).await);
+    server.wait_for_cache().await;
+    assert_eq!(remaining_days().await, []);
+}

@@ -10,6 +10,7 @@ use dujiang_api::unit::{UnitSpec, UnitStatus};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::reconciliation::PeerRole;
 use dujiang_harness::approvals::approve_as_another;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::fleet::{Fleet, UNIT, dc};
@@ -114,6 +115,75 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
             status.activation.map(|activation| activation.epoch)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn application_refuses_in_a_dry_run_and_before_the_closure() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    let mut shop = server.get("/v1/applications/shop").await;
+    shop["spec"]["hooks"] = json!({"reconcile": {"precheck": "a", "export": "b", "apply": "c", "check": "d", "unresolved": "e"}});
+    server.put("/v1/applications/shop", &shop).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+
+    let params = json!({"application": "shop"});
+    let refusal = Some((PeerRole::Replaced, "too old".to_owned()));
+    hosts.world.state().restore_refusal.clone_from(&refusal);
+    for (without_replaced, is_refused) in [(false, true), (true, false)] {
+        let request = json!({"type": "restore-application", "params": {"application": "shop", "without_replaced": without_replaced}});
+        let dry_run = server.request(Method::POST, "/v1/operations?dry_run=true");
+        let text = dry_run
+            .json(&request)
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap();
+        let expected = if is_refused {
+            "the application refuses the restore: too old"
+        } else {
+            "a dry run does not run"
+        };
+        assert!(text.contains(expected), "{text}");
+    }
+
+    // The obstacle appears while the copies are restored.
+    hosts.world.state().restore_refusal = None;
+    let operation = Box::pin(run_until(
+        &server,
+        &hosts,
+        "restore-application",
+        &params,
+        "close",
+    ))
+    .await;
+    hosts.world.state().restore_refusal = refusal;
+    replace_leader(&mut server, &mut hosts).await;
+    hosts
+        .until(&server, "the refusal", &|cache| {
+            cache
+                .get::<OperationSpec>(operation.id())
+                .unwrap()
+                .status
+                .state
+                .is_finished()
+        })
+        .await;
+
+    let cache = server.app().unguarded_snapshot();
+    let outcome = &cache.get::<OperationSpec>(operation.id()).unwrap().status;
+    assert!(
+        json!(outcome).to_string().contains("too old"),
+        "{outcome:?}"
+    );
+    assert!(
+        outcome.events.iter().all(|event| event.name != "closed"),
+        "{outcome:?}"
+    );
 }
 
 /// A unit that is closed because of a mismatch lets a DBA write, so a restore must replace that closure with its own.

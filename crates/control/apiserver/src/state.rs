@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::audit::{AuditLog, Audited};
+use crate::authn::certificate_expiry::CertificateExpiries;
 use crate::authn::deleted_users::DeletedUsers;
 use crate::authn::limits::Limits;
 use crate::authn::oidc::OidcClient;
@@ -126,6 +127,7 @@ impl ServerState {
         let deleted_users = Arc::new(DeletedUsers::default());
         extensions.insert(Arc::clone(&audit_log));
         extensions.insert(Arc::clone(&deleted_users));
+        extensions.insert(Arc::new(CertificateExpiries::default()));
         extensions.insert(hasher.clone());
         extensions.insert(ClientIdentity(trust.identity.clone()));
         extensions.insert(Streams::new(closing.clone()));

@@ -750,6 +750,23 @@ tests:
               summary: "The gateway certificate in a was not renewed and expires in 20m 0s"
               runbook_url: docs/runbooks/hosts.md#certificateexpiring
 
+  # One server has seen Wang's new certificate, and Gu's certificate has expired.
+  - name: expiring certificate of an operator
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_operator_certificate_expiry_timestamp_seconds{dc="a",operator="li"}', values: "86400x10" }
+      - { series: 'dujiang_control_operator_certificate_expiry_timestamp_seconds{dc="a",operator="wang"}', values: "86400x10" }
+      - { series: 'dujiang_control_operator_certificate_expiry_timestamp_seconds{dc="b",operator="wang"}', values: "7776000x10" }
+      - { series: 'dujiang_control_operator_certificate_expiry_timestamp_seconds{dc="a",operator="gu"}', values: "60x10" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: OperatorCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, operator: li }
+            exp_annotations:
+              summary: "The certificate of operator li expires within seven days"
+              runbook_url: docs/runbooks/hosts.md#operatorcertificateexpiring
+
   - name: expiring certificate of an application
     interval: 1m
     input_series:

@@ -761,6 +761,13 @@ groups:
         annotations:
           summary: "The TLS certificate of application {{ $labels.application }} expires within 14 days, or has expired"
           runbook_url: docs/runbooks/applications.md#tlscertificateexpiring
+      - alert: OperatorCertificateExpiring
+        expr: max by (operator) (dujiang_control_operator_certificate_expiry_timestamp_seconds) - time() < 7 * 86400 > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of operator {{ $labels.operator }} expires within seven days"
+          runbook_url: docs/runbooks/hosts.md#operatorcertificateexpiring
       - alert: KeyRotationDue
         expr: max by (key) (dujiang_control_root_key_rotation_due) == 1
         for: 30m

@@ -1,17 +1,15 @@
 //! Authentication of a request by client certificate, session cookie or API token.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::http::header;
 use axum::http::request::Parts;
+use dujiang_access::Action;
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::person::AccessEnded;
-use dujiang_access::{Action, Grant};
-use dujiang_control_core::accounts::persons;
 use dujiang_control_core::caller::{Caller, Credential};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, UnfencedStore, proxy};
@@ -19,11 +17,12 @@ use dujiang_pki as pki;
 use dujiang_pki::{Peer, SpiffeId};
 use dujiang_service::http::ClientAddr;
 use dujiang_types::Code;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
+use super::certificate_expiry::{CertificateExpiries, Validity};
 use super::limits::Limits;
+use super::restrictions;
 use super::sessions::{self, ActiveSession};
-use super::{deleted_users, restrictions};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
@@ -178,7 +177,12 @@ fn certificate_holder(cluster: &Cluster, peer: &Peer, from: IpAddr) -> ApiResult
     let validity = Validity::of(peer)?;
     let mut refusal = None;
     match validity.roles(cluster, name)? {
-        Ok(grants) => caller.grants = grants,
+        Ok(grants) => {
+            caller.grants = grants;
+            cluster
+                .extension::<Arc<CertificateExpiries>>()
+                .record(name, validity);
+        }
         Err(ended) => refusal = Some(certificate_refusal(&ended)),
     }
 
@@ -257,36 +261,6 @@ fn csrf_token(parts: &Parts) -> Option<&str> {
         .rsplit(',')
         .next()
         .map(str::trim)
-}
-
-/// The period for which an operator certificate was issued.
-#[derive(Debug, Clone, Copy)]
-struct Validity {
-    issued_at: Timestamp,
-    lifetime: SignedDuration,
-}
-
-impl Validity {
-    fn of(peer: &Peer) -> ApiResult<Self> {
-        let issued_at = Timestamp::try_from(peer.issued_at).map_err(ApiError::internal)?;
-        let not_after = Timestamp::try_from(peer.not_after).map_err(ApiError::internal)?;
-        Ok(Self {
-            issued_at,
-            lifetime: not_after.duration_since(issued_at),
-        })
-    }
-
-    /// Returns the roles that the operator certificate of `name` has now, or the reason why the holder's access has
-    /// ended.
-    fn roles(
-        self,
-        cluster: &Cluster,
-        name: &str,
-    ) -> ApiResult<Result<BTreeSet<Grant>, AccessEnded>> {
-        let person = persons::cached(&cluster.unguarded_snapshot(), name)?;
-        let person = deleted_users::complete(cluster, person);
-        Ok(person.certificate_roles(self.issued_at, self.lifetime))
-    }
 }
 
 /// Explains why an operator certificate is refused, and how to get one that works.

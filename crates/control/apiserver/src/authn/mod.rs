@@ -1,5 +1,6 @@
 //! Credentials of users: passwords, second factors, sessions, API tokens and OIDC.
 
+pub(crate) mod certificate_expiry;
 pub(crate) mod credentials;
 pub(crate) mod deleted_users;
 pub(crate) mod devices;

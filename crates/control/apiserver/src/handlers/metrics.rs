@@ -1,5 +1,6 @@
 //! `GET /metrics`: the process metrics, and gauges computed from the platform status on each scrape.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
+use crate::authn::certificate_expiry::CertificateExpiries;
 use crate::flow_control::FlowControl;
 use crate::state::App;
 
@@ -117,7 +119,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     );
     operation_gauges(&mut registry, &app);
     key_gauges(&mut registry, &app);
-    certificate_gauge(&mut registry, &app);
+    certificate_gauges(&mut registry, &app);
     app.extension::<Statistics>().export(&mut registry);
     unit_gauges(&mut registry, &status);
     fault_gauge(&mut registry, &status);
@@ -132,7 +134,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     ))
 }
 
-fn certificate_gauge(registry: &mut Registry, app: &App) {
+fn certificate_gauges(registry: &mut Registry, app: &App) {
     let cache = app.unguarded_snapshot();
     let expiries = Gauges::<f64>::default();
     for certificate in cache.certificates.values() {
@@ -148,6 +150,19 @@ fn certificate_gauge(registry: &mut Registry, app: &App) {
         "tls_certificate_expiry_timestamp_seconds",
         "Expiry of an application's own TLS certificate",
         expiries,
+    );
+
+    let operators = Gauges::<f64>::default();
+    for (operator, expiry) in app.extension::<Arc<CertificateExpiries>>().list(app) {
+        operators
+            .get_or_create(&vec![("operator", operator)])
+            .set(expiry.as_duration().as_secs_f64());
+    }
+
+    registry.register(
+        "operator_certificate_expiry_timestamp_seconds",
+        "Latest expiry of the long-lived certificates that an operator has used at this server",
+        operators,
     );
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the platform's part of a reconciliation, and of the confinement of hooks.
 
 use dujiang_database::command::Publisher;
-use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
+use dujiang_database::reconciliation::{Peer, PeerRole, Precheck, Purpose, Reconciliation};
 use dujiang_postgres::UnprovenPromotion;
 use dujiang_postgres::reconciliation::ReplicaReconciler;
 use dujiang_service::clock::boottime_ms;
@@ -34,6 +34,10 @@ const HOOKS: &str = "
     END $$;
     CREATE FUNCTION escalate(jsonb) RETURNS TABLE (a text, b text, c bigint) LANGUAGE plpgsql AS $$ BEGIN
         RESET ROLE; PERFORM FROM pg_authid;
+    END $$;
+    CREATE FUNCTION precheck(jsonb) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+        IF $1 ->> 'role' = 'live' THEN RAISE EXCEPTION 'restore % too', $1 ->> 'own_slots'; END IF;
+        IF $1 ->> 'role' = 'archived' THEN DELETE FROM dujiang_idempotency; END IF;
     END $$;
     CREATE FUNCTION violations(jsonb) RETURNS SETOF text LANGUAGE sql AS $$ SELECT 'confidential' $$;
     CREATE FUNCTION unresolved() RETURNS bigint LANGUAGE sql AS $$ SELECT 3 $$";
@@ -114,6 +118,26 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     }
 
     let declared = hooks("export", "apply");
+    let precheck = async |role| {
+        let request = Precheck {
+            to: plan.to,
+            slots: Vec::new(),
+            live_slots: Vec::new(),
+            own_slots: plan.slots.clone(),
+            role,
+        };
+        ReplicaReconciler::new(&replaced.replica)
+            .precheck(&request, &declared)
+            .await
+    };
+    assert_eq!(precheck(PeerRole::Replaced).await.unwrap(), None);
+    assert_eq!(
+        precheck(PeerRole::Live).await.unwrap().unwrap(),
+        "restore {[0,16384)} too"
+    );
+    let error = precheck(PeerRole::Archived).await.unwrap_err().chain();
+    assert!(error.contains("read-only"), "{error}");
+
     let report = reconciler
         .reconcile_copy(&plan, &declared)
         .await
