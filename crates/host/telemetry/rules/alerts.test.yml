@@ -619,7 +619,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, application: b }
             exp_annotations:
-              summary: "The service b has no recent backup"
+              summary: "The service or cache b has no recent backup"
               runbook_url: docs/runbooks/backups.md#servicebackupoverdue
 
   - name: volumes of members with too small a share or too few bytes free

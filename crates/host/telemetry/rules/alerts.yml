@@ -708,7 +708,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The service {{ $labels.application }} has no recent backup"
+          summary: "The service or cache {{ $labels.application }} has no recent backup"
           runbook_url: docs/runbooks/backups.md#servicebackupoverdue
       # Engines stop with about 100 MiB free, so 15 % of a small volume would be too late a warning.
       # An application can choose the label `application` of its own series, but not the label `process`, which is its id.
