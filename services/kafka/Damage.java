@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
@@ -19,6 +20,9 @@ import org.apache.kafka.common.record.internal.RecordBatch;
  * and its peers would cut their intact logs too.
  */
 final class Damage {
+    /** How much older the checkpoint's offsets can be than its file. */
+    private static final long CHECKPOINT_DELAY_MS = 5000;
+
     /** Whether a log ends with an invalid batch above its checkpoint. A power failure can do that, but so can damage to the newest messages. */
     private boolean hasTornEnd;
 
@@ -60,7 +64,10 @@ final class Damage {
 
         // The checkpoint can be older than the deletion of a topic.
         for (File deleted : list(Volume.DATA.toFile(), ".*\\.[0-9a-f]{32}-(delete|stray)")) {
-            offsets.remove(deleted.getName().substring(0, deleted.getName().lastIndexOf('.')));
+            FileTime renamed = (FileTime) Files.getAttribute(deleted.toPath(), "unix:ctime");
+            if (renamed.toMillis() + CHECKPOINT_DELAY_MS > checkpoint.toFile().lastModified()) {
+                offsets.remove(deleted.getName().substring(0, deleted.getName().lastIndexOf('.')));
+            }
         }
 
         offsets.put(Volume.METADATA_LOG.getFileName().toString(), Volume.readNumber(Volume.METADATA_OFFSET).orElse(0));

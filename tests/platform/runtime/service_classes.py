@@ -264,7 +264,7 @@ class Kafka(unittest.TestCase):
         return contents
 
     def fill(self, admin: confluent_kafka.admin.AdminClient) -> None:
-        topic = confluent_kafka.admin.NewTopic("balances", 1, 1, config={"cleanup.policy": "compact", "segment.bytes": "1048576"})
+        topic = confluent_kafka.admin.NewTopic("balances", 1, 1, config={"cleanup.policy": "compact"})
         admin.create_topics([topic])["balances"].result()
 
         producer = confluent_kafka.Producer(self.CLIENT | {"transactional.id": "payments"})
@@ -312,6 +312,13 @@ class Kafka(unittest.TestCase):
         [settings] = admin.describe_configs([confluent_kafka.admin.ConfigResource("topic", "balances")]).values()
         self.assertEqual([settings.result()[name].value for name in ["cleanup.policy", "retention.ms"]], ["compact", str(168 * 3_600_000)])
 
+        admin.create_topics([confluent_kafka.admin.NewTopic("photos", 1, 1, config={"segment.bytes": "1048576"})])["photos"].result()
+        producer = confluent_kafka.Producer(self.CLIENT)
+        for topic in ["photos", "photos", "expired"]:
+            producer.produce(topic, bytes(700_000))
+            producer.flush()
+        self.assertEqual([message[0] for message in self.contents()["expired", 0][2]], [1])
+
         process.terminate()
         process.wait()
         member.write_json(os.environ["CLUSTER_FILE"], cluster | {"initialized": True})
@@ -319,7 +326,9 @@ class Kafka(unittest.TestCase):
 
     def check_damage(self) -> None:
         """Starts the member as one of three, whose peers are absent."""
-        closed, *_ = sorted(Path("/volume/kafka/balances-0").glob("*.log"), key=lambda path: (path.stat().st_size == 0, path))
+        for deleted in Path("/volume/kafka").glob("*-delete"):
+            shutil.rmtree(deleted)
+        closed, _ = sorted(Path("/volume/kafka/photos-0").glob("*.log"))
         [active] = Path("/volume/kafka/orders-0").glob("*.log")
         metadata = max(Path("/volume/kafka/__cluster_metadata-0").glob("*.log"))
 
