@@ -72,7 +72,7 @@ impl Controller for BackupScheduler {
             ));
 
             // A deleted service gets its final backup instead.
-            let is_busy = service.metadata.deleted_at.is_some()
+            let is_busy = matches!(subject, Subject::Service(service) if service.metadata.deleted_at.is_some())
                 || unfinished
                     .iter()
                     .any(|spec| spec.target.name == subject.id());
