@@ -157,6 +157,18 @@ def loss() -> None:
     wait_until_all_are_proven()
 
 
+def purge() -> None:
+    """A new application gets the keys of a purged application's last backup."""
+    client = Client(f"{NAME}.localhost")
+    saved = wait_for("a write", lambda: client.request("/", b"+").json())
+    member().run("app", "cache", "backup", NAME)
+    backup = cluster.purge("application", NAME)
+
+    member().run("app", "deploy", Path(WORKSPACE.name, NAME))
+    member().run("app", "cache", "restore", NAME, "--backup", backup)
+    assert wait_for("a write", lambda: client.request("/", b"+").json()) == saved + 1
+
+
 def main() -> None:
     project = Path(WORKSPACE.name, NAME)
     project.mkdir()
@@ -164,7 +176,7 @@ def main() -> None:
     (project / "counter.py").write_text(PROGRAM)
     member().run("app", "deploy", project)
 
-    for phase in [restore, shorten, corrupt, loss]:
+    for phase in [restore, shorten, corrupt, loss, purge]:
         report(f"== {phase.__name__}")
         phase()
     report("passed")

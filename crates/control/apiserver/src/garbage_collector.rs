@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::service::ServiceSpec;
@@ -176,6 +177,12 @@ fn removal(cluster: &Cluster, graph: &DependencyGraph<'_>, document: &Document) 
         let uid = &document.metadata.uid;
         let backups = &service.status.backups;
         final_backups::keep(cluster, &service.to_document(), uid, backups, &mut txn)?;
+    }
+    if document.kind == DurableCacheSpec::KIND
+        && let Some(cache) = graph.resources.get::<DurableCacheSpec>(document.id())
+    {
+        let uid = &cache.spec.application_uid;
+        final_backups::keep(cluster, document, uid, &cache.status.backups, &mut txn)?;
     }
 
     Ok(txn)

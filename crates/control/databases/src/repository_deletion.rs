@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use dujiang_api::Kind;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::bucket::BucketSpec;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
@@ -83,6 +84,7 @@ fn users(reader: &Reader, name: &str) -> BTreeSet<String> {
             BucketSpec::PLURAL,
             ReplicatedVolumeSpec::PLURAL,
             ServiceSpec::PLURAL,
+            DurableCacheSpec::PLURAL,
             FinalBackupSpec::PLURAL,
         ] {
             for resource in reader.documents(plural) {

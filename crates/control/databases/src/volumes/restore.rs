@@ -90,7 +90,7 @@ pub(crate) fn final_backup(
         ReplicatedVolumeSpec::KIND => ReplicatedVolumeSpec::FIELD,
         _ => {
             return Err(rejected(format!(
-                "{name} is the backup of a service; use `dujiang service restore`"
+                "{name} has no files; use `dujiang service restore` or `dujiang app cache restore`"
             )));
         }
     };

@@ -4,13 +4,15 @@
 use dujiang_access::Action;
 use dujiang_api::bucket::FileBackup;
 use dujiang_api::cache::{BackupCache, Cache, CacheReport, DurableCacheSpec, RestoreCache};
+use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::member_task::{MemberAction, MemberTask};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::deletion::{final_backups, require_live};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_databases::file_backups::{self, BACKUPS_MAX};
@@ -66,7 +68,7 @@ impl Workflow for BackupCacheWorkflow {
             }
 
             let action = MemberAction::Forget(state.expired.clone());
-            return match poll(cluster, operation, &cache, action).await? {
+            return match poll(cluster, operation, &cache, action, None).await? {
                 Outcome::Running => Ok(Progress::Waiting),
                 Outcome::Succeeded(_) => Ok(Progress::Done),
                 Outcome::Failed(cause) => Err(rejected(cause)),
@@ -105,9 +107,20 @@ impl Workflow for RestoreCacheWorkflow {
         vec![task::lock(&params.application)]
     }
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &RestoreCache) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &RestoreCache,
+    ) -> ApiResult<Admission> {
         let cache = require_cache(&ctx.cluster, &params.application).await?;
-        let FileBackup { id, time, .. } = find_backup(&cache, &params.backup)?;
+        let (FileBackup { time, .. }, record) = find_backup(&ctx.cluster, &cache, &params.backup)?;
+        if let Some(record) = record
+            && !ctx.is_approval
+        {
+            final_backups::authorize(&ctx.cluster, caller, &record)?;
+        }
+
+        let id = &params.backup;
         let name = cache.name();
 
         Ok(Admission::new(if params.discard_current {
@@ -130,7 +143,8 @@ impl Workflow for RestoreCacheWorkflow {
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster.clone();
         let mut cache = require_cache(cluster, &params.application).await?;
-        let backup = find_backup(&cache, &params.backup)?;
+        let (backup, record) = find_backup(cluster, &cache, &params.backup)?;
+        let source_uid = record.map(|record| record.spec.uid);
 
         let (action, event) = match step {
             RestoreStep::Verify => (MemberAction::Verify(backup), "verified"),
@@ -142,7 +156,7 @@ impl Workflow for RestoreCacheWorkflow {
             cache = cluster.save(cache).await?;
         }
 
-        match poll(cluster, operation, &cache, action).await? {
+        match poll(cluster, operation, &cache, action, source_uid).await? {
             Outcome::Running => return Ok(Progress::Waiting),
             Outcome::Succeeded(outcome) => {
                 operation.status.log(event, outcome.summary, cluster.now());
@@ -190,16 +204,26 @@ fn check_complete(cache: &Cache) -> ApiResult<()> {
     Ok(())
 }
 
-fn find_backup(cache: &Cache, id: &str) -> ApiResult<FileBackup> {
+/// The cache's own backup with this ID, or else the final backup with this name, together with its record.
+fn find_backup(
+    cluster: &Cluster,
+    cache: &Cache,
+    id: &str,
+) -> ApiResult<(FileBackup, Option<Object<FinalBackupSpec>>)> {
     let mut backups = cache.status.backups.iter();
-    backups
-        .find(|backup| backup.id == id)
-        .cloned()
-        .ok_or_else(|| {
-            rejected(format!(
-                "the cache has no backup {id}; `dujiang app cache backups` lists its backups"
-            ))
-        })
+    if let Some(backup) = backups.find(|backup| backup.id == id) {
+        return Ok((backup.clone(), None));
+    }
+
+    let resources = cluster.unguarded_snapshot();
+    match final_backups::find(&resources, cache.id(), id) {
+        Some(record) if record.spec.source_kind == DurableCacheSpec::KIND => {
+            Ok((record.spec.backup.clone(), Some(record.clone())))
+        }
+        _ => Err(rejected(format!(
+            "the cache has no backup {id}; `dujiang app cache backups` lists its backups"
+        ))),
+    }
 }
 
 /// The fresh report of the server that has been promoted in the cache's current epoch.
@@ -216,12 +240,14 @@ fn primary_report(cluster: &Cluster, cache: &Cache) -> Option<CacheReport> {
     (report.is_open && report.marker.epoch == status.epoch).then(|| report.clone())
 }
 
-/// Starts or polls the task that performs `action` for the operation's current step.
+/// Starts or polls the task that performs `action` for the operation's current step. With `source_uid`, the action
+/// reads the backup of the purged cache with that UID.
 async fn poll(
     cluster: &Cluster,
     operation: &mut Operation,
     cache: &Cache,
     action: MemberAction,
+    source_uid: Option<String>,
 ) -> ApiResult<Outcome> {
     let step = task::current_step(operation)?;
     let host = match tasks::host_of_part(cluster, operation, &step).await? {
@@ -242,7 +268,7 @@ async fn poll(
     let request = MemberTask {
         application: AppId::new(cache.id()).map_err(ApiError::internal)?,
         uid: cache.spec.application_uid.clone(),
-        source_uid: None,
+        source_uid,
         is_cache: true,
         address: server.address,
         volume: 0,
@@ -267,7 +293,7 @@ async fn take_backup(
 ) -> ApiResult<Option<FileBackup>> {
     check_complete(cache)?;
 
-    match poll(cluster, operation, cache, MemberAction::BackUp).await? {
+    match poll(cluster, operation, cache, MemberAction::BackUp, None).await? {
         Outcome::Running => Ok(None),
         Outcome::Failed(cause) => Err(backup_failure(cluster, cache.clone(), cause).await),
         Outcome::Succeeded(outcome) => {
