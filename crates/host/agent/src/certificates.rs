@@ -234,7 +234,12 @@ impl CertificateManager {
 
     /// The files with the certificates that operators provide for the gateways and the console, and must replace in time.
     fn provided_files(&self, resources: &ResourceCache) -> BTreeSet<PathBuf> {
-        let mut files = BTreeSet::from_iter(resources.platform.console_certificates.clone());
+        let mut files: BTreeSet<PathBuf> = resources
+            .platform
+            .console_certificates
+            .iter()
+            .cloned()
+            .collect();
         if let Some(dc) = resources.data_centers.get(&self.dc) {
             let gateway = &dc.spec.gateway;
             let own = gateway.certificates.iter().chain(&gateway.sm_certificate);
@@ -402,7 +407,7 @@ mod tests {
         let install = |path| {
             certificates
                 .install(&ca.name(path), ca.bundle(path))
-                .unwrap()
+                .unwrap();
         };
         let listed = |path| {
             let bundle = Bundle::read(&certificates.dir.file(&ca.name(path))).unwrap();
@@ -456,7 +461,7 @@ mod tests {
             .unwrap()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap();
-        let times = [end, end - Duration::from_secs(14 * DAY_S)];
+        let times = [end, end.saturating_sub(Duration::from_secs(14 * DAY_S))];
         for (family, time) in families.iter().zip(times) {
             let labels = vec![("identity", file.display().to_string())];
             assert_eq!(family.series(), [(labels, time.as_secs_f64())]);
