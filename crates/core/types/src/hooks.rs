@@ -192,6 +192,8 @@ mod tests {
 
     #[test]
     fn validates_commands_and_token() {
+        let injection = r#"{"reconcile": {"export": "a", "apply": "b(); --", "check": "c", "unresolved": "d"}}"#;
+        let in_precheck = injection.replace(r#""apply""#, r#""apply": "b", "precheck""#);
         let errors = |json| {
             serde_json::from_str::<HooksSpec>(json)
                 .unwrap()
@@ -200,12 +202,8 @@ mod tests {
         };
         assert_eq!(errors(r#"{"workload": ["a"], "checker": ["b"]}"#), "");
         assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
-        let injection = r#"{"reconcile": {"export": "a", "apply": "b(); --", "check": "c", "unresolved": "d"}}"#;
         assert!(errors(injection).starts_with("reconcile.apply:"));
-        assert!(
-            errors(&injection.replace(r#""apply""#, r#""apply": "b", "precheck""#))
-                .starts_with("reconcile.precheck:")
-        );
+        assert!(errors(&in_precheck).starts_with("reconcile.precheck:"));
         assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));
         assert!(errors(r#"{"token": {"claims": {"aud": "other"}}}"#).starts_with("token.claims:"));
     }
