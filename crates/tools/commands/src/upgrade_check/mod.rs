@@ -19,6 +19,7 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::settings::ConfigSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_client::Client;
@@ -35,7 +36,7 @@ use crate::context::Context;
 /// The first version with the defaults that these checks prepare.
 const SAFE_VERSION: [u32; 3] = [0, 3, 0];
 /// The kinds that the checks read.
-const PLURALS: [&str; 13] = [
+const PLURALS: [&str; 14] = [
     ApplicationSpec::PLURAL,
     BackupRepositorySpec::PLURAL,
     ConfigSpec::PLURAL,
@@ -44,6 +45,7 @@ const PLURALS: [&str; 13] = [
     ExternalSystemSpec::PLURAL,
     ObjectStoreSpec::PLURAL,
     RegistrySpec::PLURAL,
+    ServiceSpec::PLURAL,
     SettingsSpec::PLURAL,
     StandardSpec::PLURAL,
     TenantSpec::PLURAL,

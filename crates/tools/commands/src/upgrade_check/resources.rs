@@ -5,6 +5,7 @@ use std::path::Path;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::{Document, relay};
 use dujiang_iaas::kinds::{EnvironmentSpec, ExternalSystemSpec};
 use dujiang_migration::Mapping;
@@ -24,6 +25,11 @@ const SANDBOX_PATHS_LABEL: &str = "dujiang/sandbox-paths-set";
 const PLAIN_HTTP_LABEL: &str = "dujiang/plain-http";
 /// The label of the settings that confirms services with one member. Earlier versions chose one member without being asked.
 const ONE_MEMBER_LABEL: &str = "dujiang/one-member-services";
+/// The label of a service that confirms its update after the upgrade. Earlier versions refuse the new classes.
+const UPDATE_LATER_LABEL: &str = "dujiang/update-after-upgrade";
+/// For the shipped classes with several members: a script of version 0.2, and the later script that heals damaged files.
+const HEALING_SCRIPTS: [(&str, &str); 2] =
+    [("election.py", "damage.py"), ("Broker.java", "Damage.java")];
 /// The line with which the class `redis` of version 0.2 evicts keys.
 const EVICTING_SCRIPT: &str = r#""maxmemory-policy": "allkeys-lru""#;
 /// The open decisions that only a platform on servers has. `dujiang up` has its own repository, and is not for production.
@@ -109,6 +115,9 @@ fn service_decisions(resources: &[Document]) -> Vec<String> {
             continue;
         }
 
+        let declared =
+            of_kind::<ServiceSpec>(resources).find(|declared| declared.id() == service.id());
+        let declared = declared.unwrap_or(service);
         let is_dev_test = of_kind::<EnvironmentSpec>(resources).any(|environment| {
             environment.id() == service.metadata.scope.id() && environment.spec["zone"] == DEV_TEST
         });
@@ -116,7 +125,7 @@ fn service_decisions(resources: &[Document]) -> Vec<String> {
         if has_one_member
             && was_default
             && !is_dev_test
-            && !is_confirmed(resources, service, ONE_MEMBER_LABEL)
+            && !is_confirmed(resources, declared, ONE_MEMBER_LABEL)
         {
             open.push(format!(
                 "services/{path} has one member, and loses its data with that member's disk; move the data to a service \
@@ -124,15 +133,34 @@ fn service_decisions(resources: &[Document]) -> Vec<String> {
             ));
         }
 
-        let scripts = strings(&spec["files"]);
-        if scripts.iter().any(|text| text.contains(EVICTING_SCRIPT)) {
+        if let Some(fault) = fault_of_scripts(&spec["files"])
+            && !is_confirmed(resources, declared, UPDATE_LATER_LABEL)
+        {
             open.push(format!(
-                "services/{path} evicts acknowledged keys when it is full; run `dujiang service install services/redis` \
-                 from the new version, and then `dujiang service update`, with `--set eviction=lru` to keep evicting"
+                "services/{path} {fault} until you run `dujiang service install` and `dujiang service update` with the new \
+                 version, which restarts its members; confirm that with the label `{UPDATE_LATER_LABEL}: \"true\"`"
             ));
         }
     }
     open
+}
+
+/// What a service does wrong if its scripts, the `files` of its application, are those of version 0.2.
+fn fault_of_scripts(files: &Value) -> Option<&'static str> {
+    let cannot_heal =
+        |(earlier, later): &(&str, &str)| files[earlier].is_string() && files[later].is_null();
+
+    if strings(files)
+        .iter()
+        .any(|text| text.contains(EVICTING_SCRIPT))
+    {
+        Some("evicts acknowledged keys when it is full")
+    } else {
+        HEALING_SCRIPTS
+            .iter()
+            .any(cannot_heal)
+            .then_some("does not heal damaged files")
+    }
 }
 
 /// Returns one line for each wave that may still fall back, and whose mapping the new version cannot read even with the
@@ -290,6 +318,11 @@ mod tests {
         let mut confirmed = resources.clone();
         confirm(&mut confirmed[0], ONE_MEMBER_LABEL);
         assert_eq!(service_decisions(&confirmed), open[1..]);
+        confirm(&mut confirmed[0], UPDATE_LATER_LABEL);
+        assert!(service_decisions(&confirmed).is_empty());
+
+        assert!(fault_of_scripts(&json!({"election.py": ""})).is_some());
+        assert!(fault_of_scripts(&json!({"election.py": "", "damage.py": ""})).is_none());
 
         resources[0].spec["files"]["member.py"] =
             json!(include_str!("../../../../services/redis/member.py"));
