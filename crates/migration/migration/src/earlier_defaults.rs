@@ -14,7 +14,7 @@ impl Mapping {
     /// first definition of redefined storage.
     #[must_use]
     pub fn with_earlier_defaults(mut self) -> Self {
-        for name in Vec::from_iter(self.datasets.keys().cloned()) {
+        for name in self.datasets.keys().cloned().collect::<Vec<_>>() {
             let mut dataset = self.datasets[&name].clone();
             dataset.code_page.get_or_insert(CODE_PAGE);
             dataset.floats.get_or_insert_with(|| "hex".to_owned());

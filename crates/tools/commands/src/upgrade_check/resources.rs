@@ -325,7 +325,7 @@ mod tests {
         assert!(fault_of_scripts(&json!({"election.py": "", "damage.py": ""})).is_none());
 
         resources[0].spec["files"]["member.py"] =
-            json!(include_str!("../../../../services/redis/member.py"));
+            json!(include_str!("../../../../../services/redis/member.py"));
         resources[1].spec["zone"] = json!(DEV_TEST);
         assert!(service_decisions(&resources).is_empty());
     }
