@@ -128,6 +128,7 @@ def supervise(process, history, is_founder):
         if election.is_superseded(term, member.read_cluster()):
             return "The other members have begun a later term."
         if damage.exists() and election.has_intact_peer(term, member.read_cluster()):
+            volume.update_record(damaged=True)
             return "A file is damaged, so the member restarts and copies the data of another member."
 
         try:
@@ -187,6 +188,9 @@ def recover_data() -> dict | None:
         return volume.inspect()
 
     volume.binary_version()
+    if volume.record().get("damaged"):
+        damage.note(["what the last run has found"])
+
     # The second attempt skips the damaged tables. This member may be the only one with the last commits.
     for options in [(), ("--innodb-force-recovery=1",)]:
         try:

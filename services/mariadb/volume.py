@@ -12,6 +12,7 @@ from server import DATA
 
 # promised: this member takes part in no lower term.
 # branch: the term whose history the data is a prefix of, or 0 if that term is unknown.
+# damaged: whether this member has stopped in order to replace its data.
 # version: the MariaDB version that the system tables belong to.
 RECORD_FILE = "/volume/member.json"
 GRASTATE = f"{DATA}/grastate.dat"
@@ -54,6 +55,7 @@ def discard() -> None:
         os.rename(DATA, server.SCRATCH)
     remove(server.SCRATCH)
     remove(member.DAMAGE_FILE)
+    update_record(damaged=False)
 
 
 def binary_version():
