@@ -49,6 +49,7 @@ and made-up customers. The example's files are in the directory `example` of the
 Examples:
   dujiang up                                 starts the example, or resumes with the last manifest
   dujiang up -f platform.yaml --ha --detach")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Args {
     /// The manifest [default: the one applied last, or the example]
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
