@@ -96,6 +96,29 @@ fn hooks(export: &str, apply: &str) -> HooksSpec {
     }
 }
 
+/// Checks that the hook `precheck` can accept and refuse, but not write.
+async fn assert_precheck(replaced: &Node, plan: &Reconciliation, declared: &HooksSpec) {
+    let precheck = async |role| {
+        let request = Precheck {
+            to: plan.to,
+            slots: Vec::new(),
+            live_slots: Vec::new(),
+            own_slots: plan.slots.clone(),
+            role,
+        };
+        ReplicaReconciler::new(&replaced.replica)
+            .precheck(&request, declared)
+            .await
+    };
+    assert_eq!(precheck(PeerRole::Replaced).await.unwrap(), None);
+    assert_eq!(
+        precheck(PeerRole::Live).await.unwrap().unwrap(),
+        "restore {[0,16384)} too"
+    );
+    let error = precheck(PeerRole::Archived).await.unwrap_err().chain();
+    assert!(error.contains("read-only"), "{error}");
+}
+
 #[tokio::test]
 #[ignore = "extended: starts PostgreSQL"]
 async fn reconciles_sequences_keys_and_messages_without_privileges() {
@@ -118,25 +141,7 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     }
 
     let declared = hooks("export", "apply");
-    let precheck = async |role| {
-        let request = Precheck {
-            to: plan.to,
-            slots: Vec::new(),
-            live_slots: Vec::new(),
-            own_slots: plan.slots.clone(),
-            role,
-        };
-        ReplicaReconciler::new(&replaced.replica)
-            .precheck(&request, &declared)
-            .await
-    };
-    assert_eq!(precheck(PeerRole::Replaced).await.unwrap(), None);
-    assert_eq!(
-        precheck(PeerRole::Live).await.unwrap().unwrap(),
-        "restore {[0,16384)} too"
-    );
-    let error = precheck(PeerRole::Archived).await.unwrap_err().chain();
-    assert!(error.contains("read-only"), "{error}");
+    assert_precheck(&replaced, &plan, &declared).await;
 
     let report = reconciler
         .reconcile_copy(&plan, &declared)

@@ -445,18 +445,27 @@ fn change_of_tax_rate_divides_the_term() {
         "partial_withdrawal": true, "tax": {"posted": {"name": "tax"}}}"#,
     );
     let mut fixture = open(&kind, date(2024, 1, 1), 12, false);
-    for (from, rate) in [(date(2020, 1, 1), "20%"), (date(2024, 8, 15), "5%"), (date(2025, 1, 1), "0%")] {
-        fixture.posted.publish("tax", from, rate.parse().unwrap()).unwrap();
+    for (from, rate) in [
+        (date(2020, 1, 1), "20%"),
+        (date(2024, 8, 15), "5%"),
+        (date(2025, 1, 1), "0%"),
+    ] {
+        fixture
+            .posted
+            .publish("tax", from, rate.parse().unwrap())
+            .unwrap();
     }
     let withheld = |fixture: &Fixture<'_>| -> Vec<i64> {
         let postings = fixture.postings.iter();
         let taxes = postings.filter(|posting| posting.key.kind == PostingKind::InterestTax);
-        taxes.map(|posting| posting.lines[0].entry.amount.minor).collect()
+        taxes
+            .map(|posting| posting.lines[0].entry.amount.minor)
+            .collect()
     };
 
     // An early withdrawal of 48,000 yuan earns 0.20 yuan a day: 45.40 · 20 % + 3.40 · 5 %.
     fixture.run_until(date(2024, 9, 1));
-    assert_eq!(fixture.withdraw(4_800_000), Ok(4_880));
+    assert_eq!(fixture.withdraw(4_800_000).unwrap(), 4_880);
 
     // The rest earns 780 yuan, of which 7 months and 14 days precede the change: 485.33 · 20 % + 294.67 · 5 %.
     fixture.run_until(date(2025, 1, 1));

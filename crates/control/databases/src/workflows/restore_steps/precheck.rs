@@ -37,7 +37,7 @@ impl Proposal<'_> {
             return Ok(Vec::new());
         }
 
-        let find = |id: &UnitId| cache.units.get(id).map(|unit| Unit::clone(unit));
+        let find = |id: &UnitId| cache.units.get(id).cloned();
         let restored: Vec<Unit> = self.restored.iter().copied().filter_map(find).collect();
         let live: Vec<Unit> = self.live.iter().filter_map(find).collect();
         let slots = |units: &[Unit]| {
