@@ -154,7 +154,7 @@ def read_schema(connection):
     return before, tables, after
 
 
-def stored_program(row, database_collation):
+def stored_program(row: tuple, database_collation: str) -> list[dict]:
     _name, sql_mode, statement, _charset, collation, created_under = row[:6]
     record = {"sql": DEFINER.sub("", statement, 1), "session": {"sql_mode": sql_mode, "collation_connection": collation}}
     if created_under == database_collation:

@@ -78,7 +78,7 @@ def adapt(match):
 
 
 class Loader:
-    def __init__(self, connection, dump):
+    def __init__(self, connection: pymysql.Connection, dump: dump_reader.Dump) -> None:
         self.connection = connection
         self.dump = dump
         self.is_from_mysql_8 = False

@@ -1,7 +1,7 @@
 //! The service catalog, with fake hosts: bindings, the life cycle of a service, its members and its workflows.
 
 mod bindings;
-mod caches;
+pub(crate) mod caches;
 mod lifecycle;
 mod members;
 mod platform;

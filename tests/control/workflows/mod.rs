@@ -21,6 +21,7 @@ const COVERED: &[&[&str]] = &[
     crate::failover::workflows::KINDS,
     crate::failover::recovery::KINDS,
     crate::failover::upgrade::KINDS,
+    crate::services::caches::KINDS,
     crate::services::workflows::KINDS,
     crate::waves::KINDS,
 ];

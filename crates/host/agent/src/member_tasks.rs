@@ -108,7 +108,7 @@ impl LocalMember<'_> {
         };
 
         match Box::pin(run(spool.file())).await {
-            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<NotUtf8>()) => {
+            Err(error) if matches!(error.get_ref(), Some(inner) if inner.is::<NotUtf8>()) => {
                 match spool.decode(DECODED_LINE).await? {
                     Some(decoded) => Box::pin(run(decoded)).await,
                     None => Err(error),
