@@ -178,7 +178,7 @@ mod tests {
         ] {
             match (decision(&shipped, resource, files), standard) {
                 (Some(line), Some(standard)) => {
-                    assert!(line.contains(standard) && !line.contains("dummy"), "{line}")
+                    assert!(line.contains(standard) && !line.contains("dummy"), "{line}");
                 }
                 (line, standard) => assert_eq!(line.as_deref(), standard),
             }
