@@ -754,7 +754,10 @@ fn prohibited_library_is_found_behind_its_starter() {
         );
         let findings = check_at(&shipped(), "pom.xml", &pom, 0);
         assert!(findings.iter().all(|finding| !finding.is_error));
-        assert_eq!(findings.is_empty(), is_allowed, "{boot} {property}");
+        let is_found = findings
+            .iter()
+            .any(|finding| finding.message.contains("log4j-core"));
+        assert_eq!(is_found, !is_allowed, "{boot} {property}");
     }
 }
 

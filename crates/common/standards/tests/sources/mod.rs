@@ -54,14 +54,15 @@ fn sbom_supplies_the_versions_that_a_manifest_lacks() {
         let components: Vec<_> = libraries.iter().map(component).collect();
         let sbom = json!({"bomFormat": "CycloneDX", "components": components}).to_string();
         let files = [("shop/pom.xml", pom), ("bom.cdx.json", &sbom)];
-        let findings = report(&shipped(), &files).findings;
-        findings
+        let Report { findings, gaps, .. } = report(&shipped(), &files);
+        let messages: String = findings
             .into_iter()
             .map(|finding| finding.message)
-            .collect::<String>()
+            .collect();
+        (messages, gaps.into_iter().collect::<String>())
     };
 
-    assert_eq!(messages(&["managed@1", "exact@2"]), "");
+    assert_eq!(messages(&["managed@1", "exact@2"]).0, "");
     for (libraries, expected) in [
         (
             &["managed@1", "exact@2", "fastjson@1.2.47"][..],
@@ -74,7 +75,9 @@ fn sbom_supplies_the_versions_that_a_manifest_lacks() {
         (&["exact@2"], "does not match the dependency managed"),
         (&[], "no exact version"),
     ] {
-        assert!(messages(libraries).contains(expected), "{libraries:?}");
+        let (findings, gaps) = messages(libraries);
+        assert!(!findings.is_empty(), "{libraries:?}");
+        assert!((findings + &gaps).contains(expected), "{libraries:?}");
     }
 }
 
@@ -129,7 +132,7 @@ fn finds_a_resource_in_every_form() {
     let config = "{kind: Config, metadata: {name: a}, spec: {values: {password: x}}}";
     let json =
         json!({"kind": "Config", "metadata": {"name": "a"}, "spec": {"values": {"password": "x"}}});
-    let list = "- kind: Config\n  metadata: {name: b}\n  spec: {}\n- metadata: {name: a}\n  kind: Config\n  spec:\n    values: {password: x}";
+    let list = "- kind: Config\n  metadata: {name: b}\n  spec: {values: {}}\n- metadata: {name: a}\n  kind: Config\n  spec:\n    values: {password: x}";
 
     for (path, text, line) in [
         ("a.yaml", config.to_owned(), 1),
