@@ -100,7 +100,8 @@ verify: ## all tests, guides, the package proof, the fault matrix and the benchm
 guide: build ## run the commands of one guide of the manual on a temporary platform, such as NAME=tour; all guides without NAME=
 	@TARGET=$(TARGET) scripts/guide $(NAME)
 
-docs: ## build the documentation site into target/docs/site, and check its links
+docs: ## build the documentation site into target/docs/site, and check its links, its summary and its Chinese editions
+	@scripts/check-docs
 	@scripts/install-deps docs
 	@scripts/build-docs
 

@@ -40,6 +40,7 @@ class TierRun:
         self._prefix = []
         self._env = os.environ | {f"CARGO_BIN_EXE_{name}": str(path) for name, (path, _) in inventory.programs.items()}
         self._env |= {
+            "DUJIANG_ALLOW_UNTRANSLATED": "1",
             "DUJIANG_BUILT": str(target_dir(root) / "debug"),
             "DUJIANG_VIOLATIONS": violations_dir,
             "TMPDIR": environment.temporary_directory(),

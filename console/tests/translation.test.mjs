@@ -1,35 +1,13 @@
-/** Checks that everything the server can say has a Chinese translation that keeps its specifics. */
+/** Checks that the Chinese translations of the server's messages keep their specifics. release/catalog.test.mjs finds the missing ones. */
 import { expect, test } from 'vitest';
 import { isEnglish } from '../browser/support/english.mjs';
-import { zh } from '../src/i18n/zh';
 import { catalog, term, translateText } from '../src/i18n/zh/server';
-import composed from '../src/i18n/zh/server/composed.json';
 import { render } from '../src/model/translator';
-import { messages, names } from './messages/extract.mjs';
 
 const TIMEOUT_MS = 60_000;
 
-const extracted = messages();
 const translations = Object.entries(catalog).filter(([, translation]) => translation !== null);
 const matches = (text, pattern) => [...new Set(text.replace(/\s+/g, ' ').match(pattern))].sort();
-
-test('every message is in the catalog', () => {
-  const missing = [...extracted].filter(([message]) => !Object.hasOwn(catalog, message));
-  const entries = missing.map(([message, file]) => `${file}.json: ${message}`);
-  expect(entries, 'add these to src/i18n/zh/server, with null for what no user reads').toEqual([]);
-});
-
-test('the catalog has no obsolete message', () => {
-  expect(Object.keys(catalog).filter((message) => !extracted.has(message) && !(message in composed))).toEqual([]);
-});
-
-test.each(Object.entries(names()))('all %s have a label', (table, all) => {
-  const labels = table === 'kinds' ? zh.resources.kinds : zh[table];
-  const missing = all.map((name) => name.toLowerCase().replaceAll(' ', '_')).filter((name) => !Object.hasOwn(labels, name));
-
-  expect(all.length).toBeGreaterThan(20);
-  expect([...new Set(missing)], 'add these to src/i18n/zh/names.json').toEqual([]);
-});
 
 test('translations keep every parameter, command, option and number', () => {
   const losesSpecifics = ([message, translation]) =>

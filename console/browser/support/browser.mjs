@@ -83,7 +83,12 @@ export async function launch(url, dir, { language = 'en' } = {}) {
   /** Much cheaper than `checkPage`, which includes it. */
   async function checkText(name) {
     if ((await page.locator('html').getAttribute('lang')) !== 'zh') return;
-    for (const sentence of await englishSentences(page)) problems.push(`${name} is not translated: ${sentence}`);
+    for (const sentence of await englishSentences(page)) {
+      const problem = `${name} is not translated: ${sentence}`;
+      // `make test` sets the variable, because a missing translation fails only a release.
+      if (process.env.DUJIANG_ALLOW_UNTRANSLATED) console.error(problem);
+      else problems.push(problem);
+    }
   }
 
   async function checkPage(name) {

@@ -15,7 +15,7 @@ use variant_ssl::ssl::{ErrorCode, Ssl, SslContext, SslStream};
 /// The largest plaintext of a TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 /// How long a client may refuse to read before its connection is closed.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const STALL_MAX: Duration = Duration::from_mins(1);
 
 /// The bytes that were read from one side and not yet written to the other side.
 #[derive(Default)]

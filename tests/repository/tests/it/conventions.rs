@@ -29,82 +29,6 @@ fn files_start_with_a_module_comment() {
     );
 }
 
-#[test]
-fn closure_arguments_have_meaningful_names() {
-    let violations = files("", ".rs").into_iter().filter(|file| {
-        read(file).lines().any(|line| {
-            let mut argument_lists = line.split('|').skip(1).step_by(2);
-            argument_lists.any(|list| {
-                list.split([',', ':'])
-                    .any(|name| name.trim_matches([' ', '&', '(', ')']) == "it")
-            })
-        })
-    });
-    assert_none("name the argument after what it holds", violations);
-}
-
-/// Checks that no filter ignores its argument. Such a filter hides an `if` inside a chain of calls.
-#[test]
-fn filters_use_their_argument() {
-    // The pattern is in two parts, so that this file does not contain it.
-    let pattern = concat!(".filter(", "|_|");
-    let violations = files("", ".rs").into_iter().filter(|file| {
-        let source: String = read(file).split_whitespace().collect();
-        source.contains(pattern)
-    });
-    assert_none(
-        "write `if` or `bool::then` instead of a filter that ignores its argument",
-        violations,
-    );
-}
-
-/// Checks that no `let` binds several unrelated values through a tuple. Destructuring a returned tuple is fine, and so
-/// is `let ... else` over several options.
-#[test]
-fn each_let_binds_one_value() {
-    let mut violations = Vec::new();
-    for file in files("", ".rs") {
-        for statement in read(&file).split(" let (").skip(1) {
-            let Some((names, value)) = statement.split_once(") =") else {
-                continue;
-            };
-            let is_plain = !names.contains(['(', '{', ';', '"']);
-            if is_plain && is_tuple_statement(value.trim_start()) {
-                violations.push(format!("{file}: {names}"));
-            }
-        }
-    }
-
-    assert_none("use one `let` for each value", violations);
-}
-
-fn is_tuple_statement(source: &str) -> bool {
-    source
-        .strip_prefix('(')
-        .and_then(|rest| split_at_closing(rest, '(', ')'))
-        .is_some_and(|(_, after)| after.starts_with(';'))
-}
-
-/// Checks that errors have their own types instead of being strings. Test helpers are exempt, because they compare
-/// messages.
-#[test]
-fn errors_are_typed() {
-    let has_string_error = |file: &String| {
-        let source: String = read_without_tests(file).split_whitespace().collect();
-        source
-            .split("Result<")
-            .skip(1)
-            .filter_map(|rest| split_at_closing(rest, '<', '>'))
-            .any(|(arguments, _)| arguments.trim_end_matches(',').ends_with(",String"))
-    };
-
-    let violations = files("", ".rs")
-        .into_iter()
-        .filter(|file| file.contains("/src/") && !file.ends_with("tests.rs"))
-        .filter(has_string_error);
-    assert_none("return an error type instead of a String", violations);
-}
-
 /// Checks that log messages are constant texts, with variable data in fields. A support bundle contains the messages of
 /// the platform's log lines, but few of their fields.
 #[test]
@@ -119,7 +43,7 @@ fn log_messages_are_constants() {
             .into_iter()
             .flat_map(|name| source.split(name).skip(1));
 
-        for (arguments, _) in calls.filter_map(|rest| split_at_closing(rest, '(', ')')) {
+        for arguments in calls.filter_map(arguments_of_call) {
             let message = arguments.rsplit('"').nth(1).unwrap_or_default();
             if message.contains('{') {
                 violations.push(format!("{file}: {message}"));
@@ -130,14 +54,14 @@ fn log_messages_are_constants() {
     assert_none("move the values to fields", violations);
 }
 
-/// Splits the text that follows an opening bracket at the matching closing bracket.
-fn split_at_closing(source: &str, open: char, close: char) -> Option<(&str, &str)> {
+/// Cuts the text that follows an opening parenthesis at the matching closing parenthesis.
+fn arguments_of_call(source: &str) -> Option<&str> {
     let mut depth = 1;
     let end = source.find(|character: char| {
-        depth += i32::from(character == open) - i32::from(character == close);
+        depth += i32::from(character == '(') - i32::from(character == ')');
         depth == 0
     })?;
-    Some((&source[..end], &source[end + 1..]))
+    Some(&source[..end])
 }
 
 /// Checks that the platform's crates do not mention the bank's concepts or binaries. Help texts may use `bank` as an

@@ -6,6 +6,4 @@ mod conventions;
 mod import_cycles;
 mod layers;
 mod licenses;
-mod site;
-mod translations;
 mod workspace;
