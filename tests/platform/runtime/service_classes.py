@@ -254,7 +254,7 @@ class Kafka(unittest.TestCase):
         contents = {}
         with contextlib.closing(self.consumer()) as consumer:
             topics = consumer.list_topics().topics
-            for name, index in [(name, index) for name in topics for index in topics[name].partitions]:
+            for name, index in [(topic, number) for topic in topics for number in topics[topic].partitions]:
                 partition = confluent_kafka.TopicPartition(name, index, confluent_kafka.OFFSET_BEGINNING)
                 consumer.assign([partition])
                 messages = []
