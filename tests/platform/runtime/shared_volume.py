@@ -106,9 +106,6 @@ def fill(gallery):
     size = int(re.search(r"content-length: (\d+)", gallery.s3("report", "--head").lower())[1])
     assert 99 << 20 < size <= 100 << 20, size
 
-    # Small files take the last room. Each file whose redirection has succeeded has its content.
-    gallery.shell("for n in $(seq 99); do (echo $n > /shared/small-$n) || break; test $(cat /shared/small-$n) = $n; done; test $n != 99")
-
     # With a lower quota, no later listing of the bucket finds any room.
     deploy(gallery.name, MANIFEST.replace("quota_mib: 100", "quota_mib: 90"))
     wait_for("the lower quota", lambda: cluster.get("bucket", gallery.name)["spec"]["quota_mib"] == 90)

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::accounts::users;
@@ -48,9 +50,13 @@ impl Controller for GarbageCollector {
             Event::Resync => queue_all(queue),
             Event::Changed(change) if change.plural() == "zones" => queue_all(queue),
             Event::Changed(change) => match (&change.old, &change.new) {
-                // The enclosing scope may have waited for this removal.
+                // The enclosing scope, or the application of a bucket or a volume, may have waited for this removal.
                 (Some(old), None) => {
                     queue.add_all(old.document().and_then(|old| old.scope().key()));
+                    if [BucketSpec::PLURAL, ReplicatedVolumeSpec::PLURAL].contains(&change.plural())
+                    {
+                        queue.add(ApplicationSpec::key(change.id()));
+                    }
                 }
                 (_, Some(new))
                     if kinds
