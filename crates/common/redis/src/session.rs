@@ -225,7 +225,7 @@ impl Session {
             match request.command.name.as_str() {
                 "MULTI" => self.may_be_queueing = true,
                 "EXEC" | "DISCARD" if request.command.args.is_empty() => {
-                    self.may_be_queueing = false
+                    self.may_be_queueing = false;
                 }
                 _ => {}
             }
