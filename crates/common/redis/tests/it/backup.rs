@@ -26,18 +26,20 @@ async fn restore_returns_every_key_to_every_server() {
         .run_until(|cache| cache.status.meets(REPLICATED))
         .await;
 
-    let members: Vec<String> = (0..30_000)
-        .map(|number| format!("SADD large {number:x}-member"))
-        .collect();
+    // One value is larger than the pieces in which it is copied, and the keys fill more than one scan.
+    let mut commands = Vec::new();
+    for first in (0..30_000).step_by(3000) {
+        let members: Vec<String> = (first..first + 3000)
+            .map(|number| format!("{number:x}-member"))
+            .collect();
+        commands.push(format!("SADD large {}", members.join(" ")));
+    }
+    let pairs: Vec<String> = (0..600).map(|number| format!("key-{number} 1")).collect();
+    commands.push(format!("MSET {}", pairs.join(" ")));
     cache
-        .send(&members.iter().map(String::as_str).collect::<Vec<_>>())
+        .send(&commands.iter().map(String::as_str).collect::<Vec<_>>())
         .await;
-    let many: Vec<String> = (0..600)
-        .map(|number| format!("SET key-{number} 1"))
-        .collect();
-    cache
-        .send(&many.iter().map(String::as_str).collect::<Vec<_>>())
-        .await;
+
     let session = "SET session token PXAT 99999999999999";
     cache
         .send(&[
