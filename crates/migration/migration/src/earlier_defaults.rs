@@ -56,6 +56,7 @@ mod tests {
         let copybook = "01 R.\n 05 RATE COMP-2.\n 05 A PIC X(4).\n 05 B REDEFINES A PIC S9(7) COMP-3.\n 05 C PIC X(2).\n 05 D REDEFINES C PIC S9(4) COMP.";
         let mapping: Mapping = serde_json::from_value(json!({
             "copybooks": {"r": copybook},
+            "records": [{"type": "item", "dataset": "OPEN", "fields": {"name": "${A}"}}],
             "datasets": {
                 "OPEN": {"copybook": "r"},
                 "STATED": {"copybook": "r", "code_page": 1388, "floats": "ieee", "select": ["*:B"]},

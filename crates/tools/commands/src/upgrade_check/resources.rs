@@ -345,8 +345,11 @@ mod tests {
                 0,
             ),
         ] {
-            let mapping =
-                json!({"datasets": {"A": {"copybook": "a"}}, "copybooks": {"a": copybook}});
+            let mapping = json!({
+                "datasets": {"A": {"copybook": "a"}},
+                "copybooks": {"a": copybook},
+                "records": [{"type": "item", "dataset": "A", "fields": {"rate": "${B}"}}],
+            });
             let mut wave = document(WAVE_KIND, "emei", json!({"mapping": mapping}));
             wave.status = json!({"phase": phase});
 

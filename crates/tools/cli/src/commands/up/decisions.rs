@@ -1,7 +1,7 @@
 //! Names the open decisions when `dujiang up` starts on the data of an earlier version.
 //!
-//! The earlier version is stopped by then, and a decision needs a running platform, so `up` starts first. That start loses
-//! nothing, because no primary moves. Each start names the decisions again, until none is open.
+//! The earlier version is stopped by then, and a decision needs a running platform, so `up` starts first.
+//! Each start names the decisions again, until none is open.
 
 use dujiang_client::Client;
 use dujiang_commands::upgrade_check;
@@ -14,6 +14,11 @@ use super::report::Output;
 /// The file with the version that has created the platform, or has found no open decision.
 const CHECKED_FILE: &str = "checked-version.json";
 
+/// Whether an earlier version has created the platform in `data`, and decisions may still be open.
+pub(super) fn are_open(data: &DataDir) -> bool {
+    !data.join(CHECKED_FILE).exists()
+}
+
 /// Records that the platform in `data` has no open decision.
 pub(super) fn close(data: &DataDir) -> Result<(), Failure> {
     data.write(CHECKED_FILE, &VERSION)
@@ -25,7 +30,7 @@ pub(super) async fn report(
     data: &DataDir,
     output: &Output,
 ) -> Result<(), Failure> {
-    if data.join(CHECKED_FILE).exists() {
+    if !are_open(data) {
         return Ok(());
     }
 

@@ -6,6 +6,7 @@ mod example;
 mod report;
 mod requirements;
 mod schema;
+mod unlogged_tables;
 mod verdict;
 
 use std::convert::Infallible;
@@ -160,6 +161,8 @@ async fn supervise(options: &Options, args: &Args, output: &Output) -> Result<bo
     };
     if supervisor.is_new() {
         decisions::close(&supervisor.data)?;
+    } else if decisions::are_open(&supervisor.data) {
+        unlogged_tables::keep_rows(&supervisor.data)?;
     }
     let demonstration =
         Demonstration::prepare(&mut supervisor, args.demo.as_deref(), output).await?;
