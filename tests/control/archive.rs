@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_access::audit::{self, ChainError};
 use dujiang_api::ConditionStatus;
-use dujiang_api::archive::{ArchiveStatus, Period};
+use dujiang_api::backup::archive::{ArchiveStatus, Period};
 use dujiang_api::operation::{CordonHost, Operation, OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
 use dujiang_control_core::archive::{Archive, ArchiveState};

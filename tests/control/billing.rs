@@ -85,7 +85,10 @@ async fn leader_with_a_wrong_clock_bills_the_time_of_the_other_hosts() {
     let entry = server.app().store().get("billing/clock").await.unwrap();
     let billed_until: i64 = serde_json::from_slice(&entry.unwrap().value).unwrap();
     let expected = stopped_at + SignedDuration::from_secs(602);
-    assert!((billed_until - expected.as_second()).abs() <= 1, "{billed_until}, not {expected}");
+    assert!(
+        (billed_until - expected.as_second()).abs() <= 1,
+        "{billed_until}, not {expected}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::controller::ControllerView;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::datacenter::DataCenterSpec;
+use dujiang_api::status::controller::ControllerView;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cluster::clock::Clock;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};

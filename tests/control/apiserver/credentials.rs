@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::api::{AccessTokenList, AccessTokenResponse};
 use dujiang_access::audit::Head;
-use dujiang_api::join::{JoinTokenList, JoinTokenResponse};
 use dujiang_api::operation::OperationState;
 use dujiang_api::protocol::CertificatesReply;
+use dujiang_api::protocol::join::{JoinTokenList, JoinTokenResponse};
 use dujiang_control_core::audit::HEAD_KEY;
 use dujiang_harness::approvals::{approve_as_another, expect_awaiting};
 use dujiang_harness::browser::{Browser, create_user, signed_in};

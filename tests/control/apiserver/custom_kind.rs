@@ -1,8 +1,9 @@
 //! A kind that exists only in this file gets the whole resource API from one trait implementation and one registration.
 
-use dujiang_api::discovery::Discovery;
-use dujiang_api::kind::qualify;
-use dujiang_api::platform::{ApplicationSpec, Empty};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::discovery::Discovery;
+use dujiang_api::resource::kind::qualify;
 use dujiang_api::{Kind, Object, Reference, ResourceSet};
 use dujiang_control_core::Extensions;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

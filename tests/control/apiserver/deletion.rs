@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::bindings::LocalBindings;
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, TombstoneSpec};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::admission::new_object;
 use dujiang_harness::fake_hosts::{self, FakeHosts};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::join::{JoinToken as StoredToken, JoinTokenList, JoinTokenResponse};
 use dujiang_api::protocol::JoinReply;
+use dujiang_api::protocol::join::{JoinToken as StoredToken, JoinTokenList, JoinTokenResponse};
 use dujiang_harness::browser::signed_in;
 use dujiang_harness::server::{DEADLINE, TestServer, problem};
 use dujiang_pki::testing::TestCa;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use axum::http::Uri;
 use axum::{Json, Router};
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::TimingProfile;
 use dujiang_harness::browser::signed_in;
 use dujiang_harness::server::{DEADLINE, TestServer, application, data_center, host, unit};
 use dujiang_pki::Identity;

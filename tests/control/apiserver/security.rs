@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_access::api::{AccessTokenResponse, Session, TotpSetup};
 use dujiang_access::totp::Secret;
-use dujiang_api::security::{SecuritySettings, SiemSettings};
+use dujiang_api::settings::security::{SecuritySettings, SiemSettings};
 use dujiang_harness::browser::{Browser, PASSWORD, create_user, signed_in};
 use dujiang_harness::server::{TestServer, problem};
 use dujiang_harness::tenants::make_cloud;

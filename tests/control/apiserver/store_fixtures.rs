@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use dujiang_api::operation::Operation;
-use dujiang_api::unknown_fields::KnownPart;
+use dujiang_api::resource::unknown_fields::KnownPart;
 use dujiang_control_core::Extensions;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::recording_store::{SAMPLES, shape};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::command::RunScheduled;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::operation::command::RunScheduled;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::browser::signed_in;
 use dujiang_harness::fake_hosts;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
-use dujiang_api::member::{MemberReport, Resumption};
+use dujiang_api::host::etcd_member::{MemberReport, Resumption};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{UnitSpec, UnitStatus};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver};

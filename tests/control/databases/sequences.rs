@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_client::Client;
 use dujiang_control_core::cluster::clock::Clock;

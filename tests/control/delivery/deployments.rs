@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_artifact::{pack_layers, pack_source, read_metadata};
 use dujiang_harness::approvals::{approval, expect_awaiting};
 use dujiang_harness::browser::{Browser, signed_in};

@@ -1,10 +1,10 @@
 //! Fault injection into the workflows of the delivery service, on fake hosts.
 
 use async_trait::async_trait;
-use dujiang_api::canary::{CanarySample, TrackSample};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::canary::{CanarySample, TrackSample};
+use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::rollout::RolloutSpec;
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};

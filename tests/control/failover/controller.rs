@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::{Failover, Operation, OperationState};
-use dujiang_api::platform::TimingProfile;
 use dujiang_api::protocol::AgentReply;
 use dujiang_api::status::Status;
 use dujiang_api::unit::Phase;

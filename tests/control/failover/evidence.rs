@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::TimingProfile;
 use dujiang_evidence::EvidenceList;
 use dujiang_evidence::{Envelope, Kind, Layer, Outcome, PublicKey, Report, chain};
 use dujiang_harness::fleet::{Fleet, UNIT, dc, operations, request_move, serving};

@@ -1,7 +1,7 @@
 //! Hosts in the API server: placement, per-host credentials, the admission of drains, and revocation.
 
-use dujiang_api::database_access::DatabaseCredentials;
 use dujiang_api::operation::Operation;
+use dujiang_api::postgres::access::DatabaseCredentials;
 use dujiang_api::protocol::AgentReply;
 use dujiang_api::unit::Unit;
 use dujiang_harness::browser::signed_in;

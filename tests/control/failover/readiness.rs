@@ -1,6 +1,6 @@
 //! Failover readiness and the delivery of preflight checks to agents.
 
-use dujiang_api::readiness::{Aspect, Findings, PreflightStatus, Readiness};
+use dujiang_api::unit::readiness::{Aspect, Findings, PreflightStatus, Readiness};
 use dujiang_assignment::{TaskState, WorkReport};
 use dujiang_harness::fleet::{UNIT, dc, serving};
 use dujiang_harness::server::TestServer;

@@ -1,8 +1,8 @@
 //! Fault injection into the workflows that follow the loss of hosts, and their admission.
 
 use async_trait::async_trait;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, PARENT_LABEL};
-use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_assignment::Work;
 use dujiang_harness::fake_hosts::{self, FakeHosts, client};

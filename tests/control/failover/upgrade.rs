@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use dujiang_api::operation::upgrade::UpgradeProgress;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
-use dujiang_api::upgrade::UpgradeProgress;
 use dujiang_control_core::UnfencedStore;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts, client};

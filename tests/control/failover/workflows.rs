@@ -1,8 +1,8 @@
 //! Fault injection into the workflows of the failover service and of the API server itself.
 
 use async_trait::async_trait;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LastFailover, UnitSpec};
 use dujiang_harness::fleet::{Fleet, UNIT, dc, drain_of, operations, serving};
 use dujiang_harness::server::{TestServer, data_center, host};

@@ -1,7 +1,7 @@
 //! Host assignments, with fake hosts: what a host learns, where instances run, and how long the outcome of a task is kept.
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_control_core::operations::controller_operation;

@@ -1,10 +1,10 @@
 //! The life of a tenant's bucket, with fake hosts.
 
 use dujiang_api::ConditionStatus::{self, False, True};
-use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, storage_uid};
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, FinalBackupSpec, RETENTION_FINALIZER};
-use dujiang_api::object_store::OBJECT_STORE;
 use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::storage::bucket::{Bucket, BucketPhase, BucketSpec, storage_uid};
+use dujiang_api::storage::object_store::OBJECT_STORE;
 use dujiang_assignment::Work;
 use dujiang_assignment::volume_task::Additions;
 use dujiang_control_core::cache::ResourceCache;

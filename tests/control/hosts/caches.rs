@@ -1,8 +1,8 @@
 //! The life of a tenant's durable cache, with fake hosts.
 
 use dujiang_api::Kind as _;
-use dujiang_api::cache::{CacheStatus, DurableCacheSpec, READY, REPLICATED};
 use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::storage::cache::{CacheStatus, DurableCacheSpec, READY, REPLICATED};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts;
 use dujiang_harness::server::{TestServer, host};

@@ -1,6 +1,6 @@
 //! Configuration documents: what the API stores, and which hosts and applications receive the documents.
 
-use dujiang_api::documents::BYTES_MAX;
+use dujiang_api::config::documents::BYTES_MAX;
 use dujiang_harness::approvals::approve_as_another;
 use dujiang_harness::browser::signed_in;
 use dujiang_harness::fake_hosts;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::bucket::BucketPhase;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::storage::bucket::BucketPhase;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::TestServer;

@@ -1,6 +1,6 @@
 //! How an application gets a service and an account, and who gets nothing.
 
-use dujiang_api::member_set::{CLUSTER_SECRET, password_secret};
+use dujiang_api::application::member_set::{CLUSTER_SECRET, password_secret};
 use dujiang_api::service::ServiceSpec;
 use dujiang_harness::tenants::id;
 use dujiang_types::AppId;

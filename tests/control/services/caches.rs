@@ -1,8 +1,8 @@
 //! The backups of a durable cache, on fake hosts.
 
 use async_trait::async_trait;
-use dujiang_api::cache::{CacheStatus, DurableCacheSpec, READY};
 use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::storage::cache::{CacheStatus, DurableCacheSpec, READY};
 use dujiang_assignment::Work;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_harness::server::TestServer;

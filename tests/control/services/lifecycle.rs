@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use dujiang_api::application::member_set::{CLUSTER_SECRET, volumes_dir};
 use dujiang_api::deletion::{FinalBackupSpec, TombstoneSpec};
-use dujiang_api::member_set::{CLUSTER_SECRET, volumes_dir};
 use dujiang_api::service::ServiceSpec;
 use dujiang_assignment::Work;
 use dujiang_harness::server::problem;

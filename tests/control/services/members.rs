@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::member_set::MemberRecovery;
+use dujiang_api::application::member_set::MemberRecovery;
 use dujiang_api::operation::OperationState;
 use dujiang_api::service::ServiceMemberState::{NotReady, Ready, Unknown, Writer};
 use dujiang_harness::approvals::{approval, expect_awaiting};

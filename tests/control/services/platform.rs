@@ -1,9 +1,9 @@
 //! A platform with a service class, on which the tests of services run.
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::member_set::{MemberHealth, MemberSetStatus};
+use dujiang_api::application::member_set::{MemberHealth, MemberSetStatus};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::{Service, ServiceMemberState, ServiceSpec};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};

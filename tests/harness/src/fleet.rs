@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use dujiang_api::operation::Operation;
+use dujiang_api::protocol::report::{GatewayReport, ReplicaState};
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
-use dujiang_api::report::{GatewayReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::keys::KeyReport;
 use dujiang_types::{DcId, Epoch, UnitId};

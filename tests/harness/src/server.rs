@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_apiserver::{Server, Trust};
 use dujiang_applications::ApplicationCredentials;
 use dujiang_archive::StoreBackupKeys;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
-use dujiang_api::verdict::{Part, Remedy, Verdict};
+use dujiang_api::status::verdict::{Part, Remedy, Verdict};
 use dujiang_bank_tools::end_of_day::CutOff;
 use tokio::time::{sleep, sleep_until, timeout_at};
 

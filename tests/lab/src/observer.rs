@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::verdict::Health;
+use dujiang_api::status::verdict::Health;
 use dujiang_client::{Client, Method};
 use dujiang_drill::health::ClientExt as _;
 use dujiang_hooks::journal::{self, Line, Outcome};

@@ -1,8 +1,8 @@
 //! The simulated agent's observations and actions. An action takes time, persists the state file first, and can be
 //! interrupted between its steps.
 
-use dujiang_api::health::ReplicaHealth;
-use dujiang_api::report::StandbyReport;
+use dujiang_api::postgres::health::ReplicaHealth;
+use dujiang_api::protocol::report::StandbyReport;
 use dujiang_api::unit::{SyncSet, Unit};
 use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::agent::{Action, Data, LocalState, PROMOTE, Process as Seen, Step};

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::health::ReplicaHealth;
 use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState, OperationStatus};
+use dujiang_api::postgres::health::ReplicaHealth;
+use dujiang_api::protocol::report::{DataState, GatewayReport, ReplicaReport, ReplicaState};
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
-use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, Unit};
 use dujiang_types::{DcId, Epoch};
 use dujiang_unit::controller::{ControllerState, Decision, Observation, View, decide, verdict};

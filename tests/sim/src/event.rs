@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use dujiang_api::protocol::report::GatewayReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
-use dujiang_api::report::GatewayReport;
 use dujiang_api::unit::Unit;
 use dujiang_types::{Epoch, Revision};
 use dujiang_unit::agent::Step;

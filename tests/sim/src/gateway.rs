@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::report::GatewayReport;
+use dujiang_api::protocol::report::GatewayReport;
 use dujiang_types::{Epoch, Revision};
 
 use crate::event::{Event, Message, Outcome};

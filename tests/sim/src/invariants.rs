@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Durability, FailureDomain, Phase, UnitStatus};
 use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::election::{Detached, complete};

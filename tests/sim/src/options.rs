@@ -1,7 +1,7 @@
 //! The options of a run: its fault scenario and injected bug.
 
 use clap::ValueEnum;
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_unit::Timing;
 
 /// The class of faults in a run.

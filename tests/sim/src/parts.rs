@@ -1,7 +1,7 @@
 //! Lasting faults of gateways, instances and disks, and the three rules that the platform's remedies (restart, move,
 //! fail over) must keep under these faults.
 
-use dujiang_api::rpo::HostStats;
+use dujiang_api::unit::rpo::HostStats;
 use dujiang_types::liveness::{Activity, Liveness, Probe};
 use dujiang_unit::path::{HostPath, PartState};
 use dujiang_unit::safety::SafetyContext;

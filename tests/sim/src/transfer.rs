@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::Kind as _;
-use dujiang_api::ownership::expand;
+use dujiang_api::unit::ownership::expand;
 use dujiang_api::unit::{Durability, FailoverPolicy, FailureDomain, Phase, Unit, UnitSpec};
 use dujiang_types::{Epoch, Slot, SlotRange, UnitId};
 use dujiang_unit::controller::{exchange, handover};

@@ -44,8 +44,14 @@ impl<'b> Rates<'b> {
             return Vec::new();
         };
 
-        let days = self.named.get(name.as_str()).into_iter().flat_map(BTreeMap::keys);
-        days.copied().filter(|day| from < *day && *day < to).collect()
+        let days = self
+            .named
+            .get(name.as_str())
+            .into_iter()
+            .flat_map(BTreeMap::keys);
+        days.copied()
+            .filter(|day| from < *day && *day < to)
+            .collect()
     }
 
     pub(crate) fn on(&self, day: Date, rate: &'b RateRef) -> Option<RateText<'b>> {

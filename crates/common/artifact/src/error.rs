@@ -65,7 +65,7 @@ pub enum ArtifactError {
     #[error("{path} has no version; name it like 001_tables.sql")]
     UnnumberedMigration { path: String },
     #[error("migrations: {0}")]
-    MigrationFiles(dujiang_api::migration::FileNameError),
+    MigrationFiles(dujiang_api::unit::migration::FileNameError),
     #[error(
         "line 1 of {name} ends in CRLF, so Linux cannot run the script; save it with LF line ends, and add `{name} text eol=lf` to .gitattributes"
     )]

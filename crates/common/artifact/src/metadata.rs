@@ -6,8 +6,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::migration::{Migration, select_files};
-use dujiang_api::process::RELEASE;
+use dujiang_api::application::process::RELEASE;
+use dujiang_api::unit::migration::{Migration, select_files};
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{NODE_DIR, PROJECT_FILE, PYTHON_DIR, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};

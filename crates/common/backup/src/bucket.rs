@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use data_encoding::{BASE64, HEXLOWER};
 use dujiang_api::backup::S3Storage;
-use dujiang_api::s3_addressing::S3Addressing;
+use dujiang_api::net::s3_addressing::S3Addressing;
 use dujiang_pki::anonymous_http_client;
 use dujiang_service::files::SYSTEM_ROOTS;
 use dujiang_service::s3::signature::{

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_local::RunState;
 use dujiang_local::data_dir::key_dir;
 use dujiang_pki::{

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_types::{AppId, Failure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
+use dujiang_api::postgres::access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, READ_ONLY_DATABASE_ROLE, SigningRequest, read_token_credential};

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use dujiang_api::member_set::{MemberPlacement, MemberRoutes};
+use dujiang_api::application::member_set::{MemberPlacement, MemberRoutes};
 use dujiang_pki::{AllowedPeers, Connector, Identity, Role};
 use dujiang_types::DcId;
 use futures_util::future::join_all;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use dujiang_api::member_set::{DataScript, MemberHealth};
+use dujiang_api::application::member_set::{DataScript, MemberHealth};
 use dujiang_pki::Connector;
 use dujiang_types::{HostId, tolerant};
 use serde::de::DeserializeOwned;

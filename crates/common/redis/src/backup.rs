@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command as ProcessCommand, Stdio};
 use std::time::Duration;
 
-use dujiang_api::cache::CacheRoute;
+use dujiang_api::storage::cache::CacheRoute;
 use nix::libc::{O_NOFOLLOW, O_PATH};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,

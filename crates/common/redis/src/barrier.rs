@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dujiang_api::cache::CacheRoute;
+use dujiang_api::storage::cache::CacheRoute;
 use dujiang_types::Epoch;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;

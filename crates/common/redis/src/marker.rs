@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::cache::EpochMarker;
+use dujiang_api::storage::cache::EpochMarker;
 use dujiang_types::{Epoch, HostId};
 
 use crate::command::Command;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dujiang_api::cache::{CacheReport, CacheStatus, EpochMarker};
+use dujiang_api::storage::cache::{CacheReport, CacheStatus, EpochMarker};
 use dujiang_types::{Epoch, HostId};
 
 use crate::connection::Connection;

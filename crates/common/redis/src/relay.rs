@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dujiang_api::cache::CacheRoute;
+use dujiang_api::storage::cache::CacheRoute;
 use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_types::Epoch;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
-use dujiang_api::workload::KeyspaceEvents;
+use dujiang_api::application::features::KeyspaceEvents;
+use dujiang_api::storage::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
 use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_types::{Epoch, HostId};
 use tokio::time::sleep;

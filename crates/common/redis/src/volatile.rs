@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use dujiang_api::workload::KeyspaceEvents;
+use dujiang_api::application::features::KeyspaceEvents;
 use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_types::Secret;
 

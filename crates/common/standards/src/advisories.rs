@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::kind::Harmless;
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::Harmless;
 use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
 use dujiang_sbom::Ecosystem;
 use dujiang_sbom::osv::{Database, is_valid};

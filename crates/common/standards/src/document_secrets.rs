@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use dujiang_api::documents::{REFERENCE_START, references};
-use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::application::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::config::documents::{REFERENCE_START, references};
 use dujiang_types::Secret;
 use jiff::Timestamp;
 use regex::bytes::Regex;
@@ -362,7 +362,7 @@ fn inline_value(rest: &str, is_parameter: bool) -> Range<usize> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::documents::{Documents, extraction_tag};
+    use dujiang_api::config::documents::{Documents, extraction_tag};
     use proptest::prelude::*;
 
     use super::*;

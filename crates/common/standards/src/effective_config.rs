@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::Kind as _;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use serde_json::{Value, json};
 
 use crate::subject::Subject;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Kind as _;
-use dujiang_api::migration::Migration;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::unit::migration::Migration;
 use dujiang_release::applications;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, ParseError, Project, initial_spec, with_fields};

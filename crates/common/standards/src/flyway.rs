@@ -1,6 +1,6 @@
 //! Reads a migration in Flyway's layout as Flyway would run it.
 
-use dujiang_api::migration::Migration;
+use dujiang_api::unit::migration::Migration;
 use serde_json::json;
 
 use crate::sql::Constraints;

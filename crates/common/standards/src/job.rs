@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::MigrationSetSpec;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::unit::migration::MigrationSetSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_sbom::osv::Database;
 use dujiang_types::Scope;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::kind::Harmless;
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::Harmless;
 use dujiang_api::{AccessClass, Kind, Object, Reference, Registry, ResourceSet};
 use dujiang_types::validation::join;
 use dujiang_types::{FieldErrors, Scope, ScopeLevel};

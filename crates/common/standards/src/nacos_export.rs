@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use dujiang_api::documents::{Texts, key};
+use dujiang_api::config::documents::{Texts, key};
 use dujiang_types::text::{self, TextError};
 use serde::Deserialize;
 

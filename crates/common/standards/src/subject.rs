@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_iaas::money::Money;
 use dujiang_sbom::Inventory;

@@ -15,7 +15,7 @@ pub const TXN_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum checks, and maximum writes, per transaction: etcd's default `max-txn-ops`.
 pub const TXN_OPS_MAX: usize = 128;
 /// Disk quota. etcd enforces it; for redb it is only an alert threshold.
-pub const STORE_BYTES_MAX: u64 = dujiang_api::platform::STORE_BYTES_MAX;
+pub const STORE_BYTES_MAX: u64 = dujiang_api::resource::STORE_BYTES_MAX;
 /// The shortest lease. This is etcd's own minimum: 1.5 times its default election timeout of one second, rounded up to
 /// whole seconds.
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Reads and rewrites the resources of a backup, with the conversions that a running server applies to its store.
 
 use bytes::Bytes;
-use dujiang_api::unknown_fields::{carry_over, known_part};
+use dujiang_api::resource::unknown_fields::{carry_over, known_part};
 use dujiang_api::{Kind, Object};
 use dujiang_types::tolerant;
 use dujiang_types::version::{Build, PLATFORM_VERSION_KEY, PlatformVersion};

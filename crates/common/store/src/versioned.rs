@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dujiang_api::Registry;
-use dujiang_api::unknown_fields::{KnownPart, carry_over};
+use dujiang_api::resource::unknown_fields::{KnownPart, carry_over};
 use dujiang_types::version::{Build, PLATFORM_VERSION_KEY, PlatformVersion, format_of};
 use dujiang_types::{Revision, tolerant};
 use futures_util::StreamExt as _;

@@ -5,10 +5,11 @@
 //! may then need approval.
 
 use dujiang_access::Action;
-use dujiang_api::backend::EXTERNAL_SYSTEMS;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::traffic::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::admission::{

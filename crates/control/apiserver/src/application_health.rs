@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::instances::UPDATED;
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_api::status::{ApplicationState, ApplicationView};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{Entry, Head};
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_control_core::archive::{self, Archive, Collection, Description, Record};
 use dujiang_control_core::audit::{DIGITS, HEAD_KEY, PREFIX, RESTORES_KEY};
 use dujiang_control_core::error::{ApiError, ApiResult};

@@ -1,9 +1,9 @@
 //! The built-in kinds, records, admission steps, workflows and controllers of every server.
 
 use dujiang_access::audit::{Entry, Head};
-use dujiang_api::join::JoinToken;
+use dujiang_api::protocol::join::JoinToken;
+use dujiang_api::resource::unknown_fields::{KnownPart, known_part};
 use dujiang_api::status::Restored;
-use dujiang_api::unknown_fields::{KnownPart, known_part};
 use dujiang_control_core::accounts::{persons, users};
 use dujiang_control_core::archive::ArchiveState;
 use dujiang_control_core::cache::{

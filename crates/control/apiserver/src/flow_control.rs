@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_access::limits::TENANT_REQUESTS;
-use dujiang_api::rate_limit::RateLimiter;
+use dujiang_api::net::rate_limit::RateLimiter;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::shares::Refusals;
 use dujiang_service::lock;

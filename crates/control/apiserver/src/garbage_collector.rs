@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
-use dujiang_api::bucket::BucketSpec;
-use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::accounts::users;
 use dujiang_control_core::caller::Caller;

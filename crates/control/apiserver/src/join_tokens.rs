@@ -1,8 +1,8 @@
 //! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::join::{JoinToken, TokenUse};
 use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::protocol::join::{JoinToken, TokenUse};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::cache::ResourceCache;

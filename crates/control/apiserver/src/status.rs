@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::host::Host;
-use dujiang_api::member::MemberReport;
-use dujiang_api::platform::DEV_TEST;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::host::etcd_member::MemberReport;
+use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::status::summary::Summary;
 use dujiang_api::status::{
     AgentView, ApplicationView, GatewayView, HostView, ReplicaView, Status, UnitView,
 };
-use dujiang_api::summary::Summary;
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

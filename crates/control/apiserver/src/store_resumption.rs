@@ -3,7 +3,7 @@
 
 use dujiang_access::audit::{AuditEvent, AuthMethod};
 use dujiang_api::host::Host;
-use dujiang_api::member::Resumption;
+use dujiang_api::host::etcd_member::Resumption;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::ApiResult;

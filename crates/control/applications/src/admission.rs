@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::bucket::{BucketBacked, BucketSpec};
-use dujiang_api::documents::{SHARED_CONFIG, shared_key_owner};
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::config::documents::{SHARED_CONFIG, shared_key_owner};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::storage::bucket::{BucketBacked, BucketSpec};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::traffic::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind, Object};
 use dujiang_control_core::Cluster;
@@ -331,7 +331,7 @@ pub fn required_privileges(
     let keeps_routes = old.is_some_and(|old| old.shares_default_host() && old.routes == new.routes);
 
     let mut required = Vec::new();
-    if !keeps_code && new.sdk {
+    if !keeps_code && new.workload().holds_credentials() {
         required.push(Privilege::Sdk);
     } else if !keeps_code && new.image.is_none() && !has_own_user {
         required.push(Privilege::Unisolated);
@@ -427,7 +427,8 @@ pub fn encrypt_values(
 ) -> ApiResult<()> {
     for (name, value) in secrets {
         // A piece of a document may be empty.
-        if value.trim().is_empty() && dujiang_api::documents::extraction_tag(name).is_none() {
+        if value.trim().is_empty() && dujiang_api::config::documents::extraction_tag(name).is_none()
+        {
             return Err(ApiError::invalid(format!(
                 "spec.secrets.{name}: is empty; give a value, or remove the key"
             )));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::workload::AutoscaleSpec;
+use dujiang_api::application::features::AutoscaleSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::ApiResult;

@@ -1,10 +1,10 @@
 //! Brings the canary in an application's status in line with its `Rollout`.
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::canary::Canary;
-use dujiang_api::instances::{ApplicationStatus, DataCenterInstances};
-use dujiang_api::platform::Application;
-use dujiang_api::rollout::RolloutSpec;
+use dujiang_api::application::Application;
+use dujiang_api::application::canary::Canary;
+use dujiang_api::application::instances::{ApplicationStatus, DataCenterInstances};
+use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_types::DcId;
 
 /// Updates the canary in the application's status to match `rollout`: starts the canary, changes its share of traffic,

@@ -6,9 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
-use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
-use dujiang_api::publication::ApiSpec;
-use dujiang_api::tls_certificate::{GatewayCertificate, TlsCertificateSpec, TlsCertificateStatus};
+use dujiang_api::application::route::ANY_HOST;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::traffic::publication::ApiSpec;
+use dujiang_api::traffic::tls_certificate::{
+    GatewayCertificate, TlsCertificateSpec, TlsCertificateStatus,
+};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::cache::Reader;

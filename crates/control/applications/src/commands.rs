@@ -1,10 +1,10 @@
 //! Runs an operation's command on one of the application's hosts, at most once.
 
-use dujiang_api::command::{CommandOutput, CommandRequest};
-use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use dujiang_api::operation::command::{CommandOutput, CommandRequest};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::initial_unit::initial_unit;
-use dujiang_api::instances::{ApplicationStatus, UPDATED};
+use dujiang_api::application::instances::{ApplicationStatus, UPDATED};
+use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::initial::initial_unit;
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

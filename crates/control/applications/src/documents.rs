@@ -1,8 +1,8 @@
 //! The admission of configuration documents.
 
 use dujiang_api::Object;
-use dujiang_api::documents::{SHARED_CONFIG, references};
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::config::documents::{SHARED_CONFIG, references};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};

@@ -1,8 +1,8 @@
 //! The admission step that keeps every hostname within a domain that is delegated to its application.
 
-use dujiang_api::domain::{DomainSpec, is_delegated};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::publication::ApiSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::traffic::domain::{DomainSpec, is_delegated};
+use dujiang_api::traffic::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::cache::Reader;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_api::command::{
+use dujiang_api::application::process::{ProcessSpec, TIMEOUT_S_MAX};
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::operation::command::{
     CommandOutput, CommandResult, ExecCommand, RecoveryDrill, RunScheduled,
 };
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::{ProcessSpec, TIMEOUT_S_MAX};
 use dujiang_assignment::TaskState;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::transaction;
@@ -76,7 +76,7 @@ impl Workflow for ExecWorkflow {
         let application = require_active(&ctx.cluster, &params.application).await?;
         check_not_service(&application)?;
         let name = application.name();
-        if application.spec.sdk {
+        if !application.spec.workload().has_bindings() {
             return Err(rejected(format!(
                 "{name} is built on the SDK, and has no bindings for other programs"
             )));

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, State};
 use dujiang_access::Action;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::bindings::{Bindings, LocalBindings};
-use dujiang_api::database_access::DatabaseCredentialsRequest;
-use dujiang_api::documents::Documents;
-use dujiang_api::platform::{ApplicationSpec, DEV_TEST};
+use dujiang_api::config::documents::Documents;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::DEV_TEST;
+use dujiang_api::postgres::access::DatabaseCredentialsRequest;
 use dujiang_api::protocol::Certificate;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::body::Json;
 use dujiang_control_core::caller::Caller;
@@ -43,7 +44,7 @@ async fn bind(
     let stored = cluster.require::<ApplicationSpec>(&name).await?;
     let spec = &stored.spec;
     let cache = cluster.unguarded_snapshot();
-    if spec.sdk
+    if !spec.workload().has_bindings()
         || zones(&cluster.cache.read().await?, &[stored.id()]).zone_name(stored.scope()) != DEV_TEST
     {
         return Err(ApiError::new(

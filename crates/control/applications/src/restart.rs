@@ -2,11 +2,11 @@
 
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
-use dujiang_api::command::RestartApplication;
+use dujiang_api::application::process::START_TIMEOUT_S_MAX;
+use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::START_TIMEOUT_S_MAX;
-use dujiang_api::rollout::RolloutSpec;
+use dujiang_api::operation::command::RestartApplication;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

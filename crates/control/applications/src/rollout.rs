@@ -17,12 +17,12 @@ mod members;
 
 use std::collections::BTreeMap;
 
-use dujiang_api::instances::{
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::{
     ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
     UPDATED,
 };
-use dujiang_api::platform::Application;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, HostId};

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::command::RunScheduled;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::features::next_tick;
+use dujiang_api::operation::command::RunScheduled;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::workload::next_tick;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiError, ApiResult};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dujiang_api::archive::StoreBackupInfo;
+use dujiang_api::backup::archive::StoreBackupInfo;
 use dujiang_api::operation::{OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
 use dujiang_api::{Condition, ConditionStatus};

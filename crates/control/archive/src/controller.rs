@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::archive::Period;
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::backup::archive::Period;
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_backup::Error;
 use dujiang_control_core::Cluster;

@@ -1,6 +1,6 @@
 //! Deletes the partitions whose retention has ended, oldest first, so that a hash chain only ever loses its beginning.
 
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_backup::Error;
 use dujiang_control_core::archive::{Archive, ArchiveState, Collection, Record, unavailable};
 use dujiang_control_core::error::ApiResult;

@@ -8,7 +8,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
-use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
+use dujiang_api::backup::archive::{ArchiveStatus, StoreBackupInfo};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::archive::{Archive, ArchiveState, repository_of};
 use dujiang_control_core::caller::Operator;

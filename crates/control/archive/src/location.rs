@@ -131,7 +131,7 @@ pub(crate) fn describe(archive: &Archive, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::archive::ArchiveSchedule;
+    use dujiang_api::backup::archive::ArchiveSchedule;
     use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule};
 
     use super::*;

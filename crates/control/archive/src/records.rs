@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_control_core::archive::{Archive, ArchiveState, Collection, Description, Record};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, codec};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::archive::{self, Archive, ArchiveState, Collection, Description, Record};
 use dujiang_control_core::error::{ApiError, ApiResult};
@@ -200,7 +200,11 @@ pub(crate) async fn invoices(
 /// Writes a new invoice to the archive's index, where [`lost_invoice`] finds it. This precedes the invoice's publication,
 /// so that no restore of the store can lose an invoice that a tenant has seen. Without a repository, the store has no
 /// backups either, and nothing is written.
-pub(crate) async fn preserve(cluster: &Cluster, invoice: &Object<InvoiceSpec>, month: Month) -> ApiResult<()> {
+pub(crate) async fn preserve(
+    cluster: &Cluster,
+    invoice: &Object<InvoiceSpec>,
+    month: Month,
+) -> ApiResult<()> {
     let state = ArchiveState::read(cluster).await?;
     let Some((state, repository)) = state.zip(archive::repository_of(cluster)?) else {
         return Ok(());
@@ -208,7 +212,9 @@ pub(crate) async fn preserve(cluster: &Cluster, invoice: &Object<InvoiceSpec>, m
 
     let entry = Entry {
         key: invoice.key(),
-        value: serde_json::to_vec(invoice).map_err(ApiError::internal)?.into(),
+        value: serde_json::to_vec(invoice)
+            .map_err(ApiError::internal)?
+            .into(),
         revision: Revision(0),
         created: Revision(0),
         lease: None,
@@ -221,10 +227,13 @@ pub(crate) async fn preserve(cluster: &Cluster, invoice: &Object<InvoiceSpec>, m
     let record = Record::new(&cluster.unguarded_snapshot(), &entry, &description);
 
     // S3 rejects a lock that ends in the past.
-    let retention = SignedDuration::from_hours(24 * i64::from(repository.spec.archive.retention_days));
+    let retention =
+        SignedDuration::from_hours(24 * i64::from(repository.spec.archive.retention_days));
     let retain_until = (record.at + retention).max(cluster.now() + SignedDuration::from_hours(1));
     let archive = Archive::open(cluster, &state)?;
-    archive.write(&Archive::index_name(&entry.key), &[record], retain_until).await
+    archive
+        .write(&Archive::index_name(&entry.key), &[record], retain_until)
+        .await
 }
 
 /// Looks in the archive for an invoice that was issued but is no longer in the store. Only a month that ended before a

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
 use dujiang_api::{Kind as _, Object, Resource};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiError, ApiResult};
@@ -188,7 +188,10 @@ async fn issue(
 
 /// Rebuilds the adjustments that `invoice` has billed, and that are not among `stored`. After a restore, people repeat
 /// their changes, and would otherwise have such an adjustment billed a second time.
-fn lost_adjustments(invoice: &Object<InvoiceSpec>, stored: &[Object<AdjustmentSpec>]) -> Vec<Object<AdjustmentSpec>> {
+fn lost_adjustments(
+    invoice: &Object<InvoiceSpec>,
+    stored: &[Object<AdjustmentSpec>],
+) -> Vec<Object<AdjustmentSpec>> {
     let mut lost = Vec::new();
     for (name, line) in &invoice.spec.adjustments {
         if stored.iter().all(|adjustment| adjustment.name() != name) {
@@ -196,7 +199,8 @@ fn lost_adjustments(invoice: &Object<InvoiceSpec>, stored: &[Object<AdjustmentSp
                 invoice: invoice.scope().id_of(&line.invoice),
                 ..line.clone()
             };
-            let mut adjustment = Resource::new(name.clone(), spec, AdjustmentStatus::default()).in_scope(invoice.scope());
+            let mut adjustment = Resource::new(name.clone(), spec, AdjustmentStatus::default())
+                .in_scope(invoice.scope());
             adjustment.metadata.uid = Uuid::new_v4().to_string();
             adjustment.metadata.created_at = invoice.metadata.created_at;
             lost.push(adjustment);

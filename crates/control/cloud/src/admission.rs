@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Registry};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::{Record, ResourceCache};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_api::Object;
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::application_flows::{self, application_at, compile};

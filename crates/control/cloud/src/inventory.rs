@@ -1,11 +1,11 @@
 //! Loads only the part of the cloud inventory on which a write depends, so that other tenants' writes neither slow that
 //! write down nor force a retry.
 
-use dujiang_api::bucket::BucketSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::Cluster;

@@ -6,9 +6,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::network::AddressRange;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::net::cidr::AddressRange;
 use dujiang_api::{Document, Kind as _, Object};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::approval::Requirement;

@@ -1,6 +1,6 @@
 //! The platform as the issuer of access tokens for applications. It is disabled in production.
 
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_pki::KeyStore;
 use dujiang_types::Code;
 use dujiang_types::auth::AppTokenRequest;

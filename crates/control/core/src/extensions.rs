@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_api::Registry;
-use dujiang_api::unknown_fields::{KnownPart, known_part};
+use dujiang_api::resource::unknown_fields::{KnownPart, known_part};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock, Mutex};
 
 use dujiang_access::Policies;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_service::lock;
 
 use crate::Cluster;

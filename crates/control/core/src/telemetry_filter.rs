@@ -7,7 +7,7 @@ use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::promql::{self, PromqlError};
 use dujiang_access::query_cost;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::telemetry::{LogSources, OWNER_LABEL, RESOURCE_LABELS};
 use dujiang_api::unit::UnitSpec;
 use dujiang_types::{Code, Scope};

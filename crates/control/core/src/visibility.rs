@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Resource;
+use dujiang_api::status::summary::Summary;
 use dujiang_api::status::{AgentView, Status};
-use dujiang_api::summary::Summary;
 use dujiang_types::{AppId, Code, Scope};
 
 use crate::cache::ResourceCache;

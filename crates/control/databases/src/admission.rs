@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::database_extensions::PGAUDIT;
-use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::parameters::PGAUDIT_LOG;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::postgres::extensions::PGAUDIT;
+use dujiang_api::postgres::parameters::PGAUDIT_LOG;
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

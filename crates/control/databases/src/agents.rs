@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::future::pending;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
+use dujiang_api::unit::import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;

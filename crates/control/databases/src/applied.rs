@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::{Migration, replaced_versions};
+use dujiang_api::unit::migration::{Migration, replaced_versions};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
 use dujiang_control_core::error::{ApiResult, rejected};

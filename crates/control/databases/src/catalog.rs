@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{FENCE_MATCHES, Phase, SPACE_AVAILABLE, Unit, UnitSpec};
 use dujiang_api::{Kind, Object};
 use dujiang_control_core::Cluster;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::change_feed::{
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::unit::change_feed::{
     ChangeFeed, ChangeFeedSpec, ChangeFeedStatus, FeedReport, FeedState,
 };
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::Cluster;

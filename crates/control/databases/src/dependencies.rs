@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_api::database_extensions::{self, PGAUDIT};
-use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::{OperationSpec, OperationState};
-use dujiang_api::parameters::PGAUDIT_LOG;
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::extensions;
+use dujiang_api::postgres::extensions::PGAUDIT;
+use dujiang_api::postgres::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cluster::unit_state::ObservedState;
@@ -182,7 +183,7 @@ fn describe_missing_audit(cluster: &Cluster, unit: &Unit) -> Option<String> {
 /// Fails unless the unit's zone allows the extension `name`, and no host of the unit reports that it lacks the package.
 pub(crate) fn check_extension(cluster: &Cluster, unit: &Unit, name: &str) -> ApiResult<()> {
     let allowed = dujiang_hosts::allowed_extensions(&cluster.unguarded_snapshot(), unit.scope());
-    database_extensions::check(name, &allowed).map_err(|error| rejected(error.to_string()))?;
+    extensions::check(name, &allowed).map_err(|error| rejected(error.to_string()))?;
     check_package(cluster, unit, name)
 }
 

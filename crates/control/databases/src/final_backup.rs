@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec};
-use dujiang_api::command::BackupVolume;
 use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
+use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

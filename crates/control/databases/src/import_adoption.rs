@@ -1,7 +1,7 @@
 //! Brings the online import in a unit's record up to date from its fence, after a restore of the control store.
 
-use dujiang_api::database_import::DatabaseImportStage;
-use dujiang_api::ownership::expand;
+use dujiang_api::unit::import::DatabaseImportStage;
+use dujiang_api::unit::ownership::expand;
 use dujiang_api::unit::{Closure, Unit};
 use dujiang_database::fence::FenceState;
 use jiff::Timestamp;

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use dujiang_api::Kind as _;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use dujiang_api::Object;
+use dujiang_api::application::Application;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::platform::Application;
 use dujiang_backup::{Error, Repository};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, chain, rejected};

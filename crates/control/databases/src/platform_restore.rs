@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::ownership::expand;
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::unit::ownership::expand;
 use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
 use dujiang_control_core::admission::{
     AdmissionContext, AdmissionRequest, AdmissionStep, new_object,

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dujiang_api::database_import::DatabaseImportStage;
+use dujiang_api::unit::import::DatabaseImportStage;
 use dujiang_api::unit::{LOGICAL_REPLICATION, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::Kind;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::bucket::BucketSpec;
-use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::FinalBackupSpec;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::archive::{ArchiveState, repository_of};

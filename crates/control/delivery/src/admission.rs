@@ -1,8 +1,8 @@
 //! The admission step for pipelines and their secrets. It also keeps releases and their applications under the rollouts' control.
 
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::rollout::RolloutSpec;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::{Document, Kind, Object};
 use dujiang_applications::encrypt_values;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

@@ -2,8 +2,8 @@
 
 use axum::body::Body;
 use dujiang_api::Kind as _;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};

@@ -1,6 +1,6 @@
 //! Checks what a release asks for against what its pipeline grants. A commit's author needs no platform account.
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_applications::{Privilege, check_privileges, required_privileges};
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_release::pipeline::Stage;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::header;
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::DEV_TEST;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use dujiang_api::platform::DEV_TEST;
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_artifact::read_metadata;
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::caller::Caller;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cluster::cell::UnitCell;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{PLACED, Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::Cluster;

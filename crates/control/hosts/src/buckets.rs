@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, BucketUsage, storage_uid};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::replicated_volume::{MOUNT_PROCESS, ReplicatedVolumeSpec};
+use dujiang_api::storage::bucket::{
+    BucketBacked, BucketPhase, BucketSpec, BucketUsage, storage_uid,
+};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::storage::replicated_volume::{MOUNT_PROCESS, ReplicatedVolumeSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _, Object, Resource};
 use dujiang_assignment::{BucketReport, StorageReport};
 use dujiang_control_core::Cluster;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::cache::{CacheReport, DurableCacheSpec, READY, REPLICATED};
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::storage::cache::{CacheReport, DurableCacheSpec, READY, REPLICATED};
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer, stopped};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::Kind;
+use dujiang_api::application::instances::ApplicationStatus;
+use dujiang_api::application::singleton::SingletonStatus;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::DataCenter;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
-use dujiang_api::instances::ApplicationStatus;
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
-use dujiang_api::security::SecurityProfile;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
-use dujiang_api::singleton::SingletonStatus;
+use dujiang_api::settings::security::SecurityProfile;
 use dujiang_api::status::Restored;
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::{
     Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dujiang_api::Kind as _;
-use dujiang_api::change_feed::{ChangeFeed, ChangeFeedSpec, FeedBinding};
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::unit::change_feed::{ChangeFeed, ChangeFeedSpec, FeedBinding};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::{Assignment, Section};
 use dujiang_control_core::cache::ResourceCache;

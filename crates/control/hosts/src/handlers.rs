@@ -9,7 +9,7 @@ use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dujiang_access::Action;
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_api::status::HostView;
 use dujiang_assignment::{PATCH_EVENT, SNAPSHOT_EVENT, WorkReport};
 use dujiang_control_core::caller::Caller;

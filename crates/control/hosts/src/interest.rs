@@ -6,21 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::bucket::BucketSpec;
-use dujiang_api::cache::DurableCacheSpec;
-use dujiang_api::change_feed::ChangeFeedSpec;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::config::documents::SHARED_CONFIG;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::deletion::TombstoneSpec;
-use dujiang_api::documents::SHARED_CONFIG;
 use dujiang_api::host::HostSpec;
-use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
-use dujiang_api::publication::ApiSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::storage::object_store::ObjectStoreSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::traffic::publication::ApiSpec;
 use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::change_feed::ChangeFeedSpec;
 use dujiang_assignment::UnitSummary;
 use dujiang_control_core::accounts::persons::ended_certificates;
 use dujiang_control_core::cache::{

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
@@ -32,7 +32,8 @@ impl Lockouts {
         let mut calls = JoinSet::new();
         for (id, unit) in &cache.units {
             let is_selected = applications.iter().any(|application| {
-                application.spec.sdk && application.id() == unit.spec.application.as_str()
+                application.spec.workload().holds_credentials()
+                    && application.id() == unit.spec.application.as_str()
             });
 
             if is_selected && let Some(host) = unit.status.host_in(&unit.status.home) {

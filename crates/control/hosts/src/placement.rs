@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::host::{HostPhase, HostSpec};
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::member_placement::place_members;
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_assignment::WorkReport;
 use dujiang_control_core::Cluster;
 use dujiang_types::HostId;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::documents::{SHARED_CONFIG, references, shared_key_owner};
-use dujiang_api::platform::Application;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::application::Application;
+use dujiang_api::config::documents::{SHARED_CONFIG, references, shared_key_owner};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
 use dujiang_assignment::SharedDocuments;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -29,7 +29,8 @@ pub(crate) fn prepare(
     previous: Option<&SharedDocuments>,
 ) -> Option<SharedDocuments> {
     // Neither an SDK application nor an engine from the service catalog reads documents.
-    if application.spec.sdk || application.spec.service_generation.is_some() {
+    if !application.spec.workload().has_bindings() || application.spec.service_generation.is_some()
+    {
         return None;
     }
 

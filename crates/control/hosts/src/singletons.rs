@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::instances::DataCenterInstances;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::WEB;
-use dujiang_api::replicated_volume::{LATE_WRITE_MS_MAX, MOUNT_PROCESS};
-use dujiang_api::singleton::SingletonStatus;
+use dujiang_api::application::instances::DataCenterInstances;
+use dujiang_api::application::process::WEB;
+use dujiang_api::application::singleton::SingletonStatus;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::storage::replicated_volume::{LATE_WRITE_MS_MAX, MOUNT_PROCESS};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::singleton_failover::{Holder, RemedyTimer, SingletonView};
 use dujiang_control_core::Cluster;

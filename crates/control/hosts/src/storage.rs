@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dujiang_api::Object;
-use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use dujiang_api::Object;
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::keys::{KeyConsumer, Stage};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::operation::Operation;
-use dujiang_api::readiness::PreflightCheck;
+use dujiang_api::unit::readiness::PreflightCheck;
 use dujiang_assignment::{Task, TaskState, Work};
 use dujiang_control_core::cache::TASKS_PREFIX;
 use dujiang_control_core::error::{ApiError, ApiResult};

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
-use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::{DEV_TEST, DataCenterSpec};
 use dujiang_api::service::{ServiceClassSpec, ServiceSpec};
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::{Document, Kind, Object};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::cache::Reader;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use dujiang_api::cache::{BackupCache, Cache, DurableCacheSpec};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::service::{BackupService, Service, ServiceSpec};
+use dujiang_api::storage::cache::{BackupCache, Cache, DurableCacheSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::{ApiError, ApiResult};

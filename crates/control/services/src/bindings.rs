@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::instances::UPDATED;
-use dujiang_api::member_set::{CLUSTER_SECRET, ServiceBinding, password_secret};
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::application::instances::UPDATED;
+use dujiang_api::application::member_set::{CLUSTER_SECRET, ServiceBinding, password_secret};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::service::{Service, ServiceSpec};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use dujiang_api::application::instances::UPDATED;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::config::ConfigSpec;
 use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
-use dujiang_api::instances::UPDATED;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::{
     CONFIGURED, READY, REPLICATED, Service, ServiceClassSpec, ServiceSpec, ServiceStatus,
 };
-use dujiang_api::settings::ConfigSpec;
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};

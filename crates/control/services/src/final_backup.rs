@@ -1,8 +1,8 @@
 //! Takes the final backup of a deleted service, whose members keep running until that backup has succeeded.
 
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::DEFAULT_REPOSITORY;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::{BackupService, Service};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};

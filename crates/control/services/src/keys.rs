@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::platform::Application;
-use dujiang_api::settings::SecretSpec;
+use dujiang_api::application::Application;
+use dujiang_api::config::SecretSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;
 use dujiang_control_core::error::{ApiError, ApiResult};

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::cache::{DurableCacheSpec, RestoreCache};
-use dujiang_api::member_set::CLUSTER_SECRET;
+use dujiang_api::application::member_set::CLUSTER_SECRET;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::config::ConfigSpec;
 use dujiang_api::operation::{Operation, OperationSpec, Params};
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::RestoreService;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::storage::cache::{DurableCacheSpec, RestoreCache};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

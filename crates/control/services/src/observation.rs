@@ -1,9 +1,9 @@
 //! Reads what the hosts currently report about the members of an application.
 
-use dujiang_api::member_set::{MemberConfiguration, MemberPlacement, MemberReport};
-use dujiang_api::platform::Application;
-use dujiang_api::report::InstanceReport;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::application::Application;
+use dujiang_api::application::member_set::{MemberConfiguration, MemberPlacement, MemberReport};
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_control_core::Cluster;
 
 /// One member with its current report.

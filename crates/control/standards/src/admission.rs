@@ -2,9 +2,9 @@
 //!
 //! Deletions and the standards' own resources are never evaluated, so a broken rule can always be repaired.
 
-use dujiang_api::initial_unit::initial_unit;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::unit::initial::initial_unit;
 use dujiang_api::unit::{Durability, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::MigrationSetSpec;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::unit::migration::MigrationSetSpec;
 use dujiang_api::{Document, Kind, Object};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::{Reader, Record, Transaction};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Extension, State};
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::router::Routes;

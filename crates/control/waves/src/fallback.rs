@@ -18,8 +18,8 @@
 //! system serves the wave again.
 
 use dujiang_access::Action;
-use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
+use dujiang_api::operation::cutover::RequestHold;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};

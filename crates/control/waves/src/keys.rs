@@ -1,6 +1,6 @@
 //! The migration service's only access to the root keys: a client for legacy systems, and tokens for applications.
 
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::{Cluster, application_tokens};
 use dujiang_pki::{Identity, KeyStore, external_http_client};

@@ -1,11 +1,11 @@
 //! The kind `Wave`, and the parameters and results of its operations.
 
-use dujiang_api::access_class::AccessClass;
-use dujiang_api::cutover::RequestHold;
-use dujiang_api::kind::Reference;
-use dujiang_api::kind::qualify;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::Target;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::operation::cutover::RequestHold;
+use dujiang_api::resource::access_class::AccessClass;
+use dujiang_api::resource::kind::Reference;
+use dujiang_api::resource::kind::qualify;
 use dujiang_api::{Kind, Object, ResourceSet, params};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};

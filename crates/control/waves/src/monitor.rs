@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec, WAVES_MATCH};
 use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::Cluster;

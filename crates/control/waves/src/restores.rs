@@ -5,8 +5,8 @@
 //! barriers yields the complete data, which neither system serves. The workflow then repeats the application's part of
 //! the switch.
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

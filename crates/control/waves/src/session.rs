@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dujiang_api::Object;
-use dujiang_api::backend::BackendSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::traffic::backend::BackendSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::error::{ApiError, ApiResult, chain, rejected};

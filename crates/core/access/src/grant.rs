@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use dujiang_api::Kind as _;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_types::ids::NameError;
 use dujiang_types::scope::ScopeError;
 use dujiang_types::{DcId, Scope};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::rate_limit::Rate;
+use dujiang_api::net::rate_limit::Rate;
 
 /// The rate limit for one user's requests: a burst of 200, enough for several console page loads, then 20 per second.
 pub const REQUESTS: Rate = Rate::new(200, Duration::from_millis(50));

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use dujiang_api::rate_limit::{RateLimiter, since_epoch};
+use dujiang_api::net::rate_limit::{RateLimiter, since_epoch};
 use dujiang_types::{Code, Scope};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;

@@ -8,11 +8,11 @@ use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Secret, SlotRange, Uni
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::cache::CacheRoute;
-use crate::change_feed::FeedBinding;
-use crate::member_set::{MemberSetStatus, ServiceBinding};
+use crate::application::features::JobSpec;
+use crate::application::member_set::{MemberSetStatus, ServiceBinding};
 use crate::protocol::Certificate;
-use crate::workload::JobSpec;
+use crate::storage::cache::CacheRoute;
+use crate::unit::change_feed::FeedBinding;
 
 /// The `application_name` of the database session that an agent holds while it drains a primary. While that session
 /// exists, sidecars admit no client.
@@ -102,7 +102,7 @@ pub struct LocalBindings {
     /// The configuration documents that the application can read.
     #[serde(default)]
     #[schema(value_type = Object)]
-    pub documents: crate::documents::Documents,
+    pub documents: crate::config::documents::Documents,
 }
 
 /// The current locations of an application's units and durable cache, which a sidecar learns from its host's gateway.

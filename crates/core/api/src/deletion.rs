@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
-use crate::bucket::FileBackup;
-use crate::platform::Empty;
+use crate::resource::Empty;
+use crate::storage::bucket::FileBackup;
 use crate::{AccessClass, Kind};
 
 /// The finalizer that keeps a deleted resource until its retention period has ended and everything that the resource

@@ -1,7 +1,7 @@
 //! The service catalog: a `ServiceClass` describes an engine, and a `Service` is one cluster of that engine in an
 //! environment.
 //!
-//! A service runs as an application with [members](crate::member_set), which the platform derives from the service and
+//! A service runs as an application with [members](crate::application::member_set), which the platform derives from the service and
 //! its class. No code here or elsewhere knows any particular engine.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::bucket::FileBackup;
-use crate::member_set::MemberSetSpec;
+use crate::application::member_set::MemberSetSpec;
 use crate::operation::Target;
+use crate::storage::bucket::FileBackup;
 use crate::{Condition, Resource, params};
 
 /// The condition that is true while a write of an application can commit.

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dujiang_api::Object;
+use dujiang_api::application::Application;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::cache::CacheStatus;
-use dujiang_api::change_feed::FeedBinding;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::{DataCenter, TimingProfile};
 use dujiang_api::host::{Host, HostSpec};
-use dujiang_api::platform::{Application, DataCenter, TimingProfile};
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::storage::cache::CacheStatus;
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::change_feed::FeedBinding;
 use dujiang_types::keys::{KeyName, Recipient, RevokedHolders};
 use dujiang_types::{AppId, DcId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};

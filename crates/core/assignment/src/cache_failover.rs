@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use dujiang_api::cache::{
+use dujiang_api::storage::cache::{
     CacheMember, CacheRepair, CacheReport, CacheStatus, CacheSyncSet, READY, REPLICATED,
 };
 use dujiang_api::{Condition, ConditionStatus};

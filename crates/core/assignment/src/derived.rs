@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use dujiang_api::application::Application;
 use dujiang_api::host::{Host, instance_addresses};
-use dujiang_api::platform::Application;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::{AppId, DcId, Scope, SlotRange};
 use serde::{Deserialize, Serialize};

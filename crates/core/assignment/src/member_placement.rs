@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use dujiang_api::instances::InstancePlacement;
-use dujiang_api::member_set::{MemberPlacement, MemberRoutes, MemberSetStatus};
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::InstancePlacement;
+use dujiang_api::application::member_set::{MemberPlacement, MemberRoutes, MemberSetStatus};
 use dujiang_types::HostId;
 
 use crate::placement::PlacementError;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::application::instances::InstancePlacement;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
-use dujiang_api::instances::InstancePlacement;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_types::{DcId, HostId};
 
 /// Whether a host's agent still reports to the control plane, which decides whether the host's instances stay or are
@@ -397,7 +397,7 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::member_set::MemberSetSpec;
+    use dujiang_api::application::member_set::MemberSetSpec;
     use dujiang_api::{Kind, Object};
     use jiff::Timestamp;
     use serde_json::{Value, json};

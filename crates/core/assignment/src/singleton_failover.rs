@@ -3,8 +3,8 @@
 //! The host changes only after its lease has ended. In a handover, the host stops the singletons and releases the
 //! lease. In a failover, the lease expires, and the host's kernel has killed the singletons.
 
-use dujiang_api::replicated_volume::FULL;
-use dujiang_api::singleton::SingletonStatus;
+use dujiang_api::application::singleton::SingletonStatus;
+use dujiang_api::storage::replicated_volume::FULL;
 use dujiang_types::HostId;
 
 /// The least time between two moves that try to cure singletons which are not ready, in milliseconds. If the program

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use dujiang_api::bucket::{BucketPhase, BucketUsage};
-use dujiang_api::object_store::S3Service;
+use dujiang_api::storage::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::storage::object_store::S3Service;
 use dujiang_types::HostId;
 use dujiang_types::versioned_secret::VersionedSecret;
 use serde::{Deserialize, Serialize};

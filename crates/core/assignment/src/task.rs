@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dujiang_api::command::CommandRequest;
-use dujiang_api::drill::HostFault;
-use dujiang_api::readiness::PreflightCheck;
+use dujiang_api::operation::command::CommandRequest;
+use dujiang_api::operation::drill::HostFault;
+use dujiang_api::unit::readiness::PreflightCheck;
 use dujiang_database::command::Command;
 use dujiang_database::import::DumpTask;
 use dujiang_database::report::DatabaseReport;

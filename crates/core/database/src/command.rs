@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dujiang_api::database_import::DatabaseImportSource;
-use dujiang_api::migration::Migration;
+use dujiang_api::unit::import::DatabaseImportSource;
+use dujiang_api::unit::migration::Migration;
 use dujiang_types::{AppId, DcId, Epoch, OperationId, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

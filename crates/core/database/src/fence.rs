@@ -1,8 +1,8 @@
 //! The slots according to a database's own fence, and how they can differ from the unit's record.
 
-use dujiang_api::database_import::DatabaseImport;
-use dujiang_api::ownership::expand;
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::import::DatabaseImport;
+use dujiang_api::unit::ownership::expand;
 use dujiang_types::SlotRange;
 use dujiang_types::validation::join;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Parameters, commands and results of imports and exports.
 
-use dujiang_api::database_import::{DatabaseImportSource, ExternalDatabase};
 use dujiang_api::params;
+use dujiang_api::unit::import::{DatabaseImportSource, ExternalDatabase};
 use dujiang_types::{OperationId, Secret, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

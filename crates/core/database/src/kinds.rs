@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::kind::qualify;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::resource::kind::qualify;
 use dujiang_api::{AccessClass, Kind, Object, Reference};
 use dujiang_types::{AppId, Code, DcId, FieldError, Problem, Scope, ScopeLevel, SlotRange, UnitId};
 use jiff::Timestamp;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{OperationSpec, OperationState, Target};
-use dujiang_api::parameters::major_version;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::postgres::parameters::major_version;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, params};
 use dujiang_types::{AppId, DcId, Revision, SlotRange, UnitId};

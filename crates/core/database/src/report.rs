@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::change_feed::FeedReport;
+use dujiang_api::unit::change_feed::FeedReport;
 use dujiang_types::{AppId, DcId, Epoch, Revision, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

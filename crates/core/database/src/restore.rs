@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::{Migration, replaced_versions};
+use dujiang_api::unit::migration::{Migration, replaced_versions};
 use dujiang_types::SlotRange;
 use jiff::Timestamp;
 

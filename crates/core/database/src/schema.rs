@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::HEXLOWER;
-use dujiang_api::migration::{Migration, replaced_versions};
+use dujiang_api::unit::migration::{Migration, replaced_versions};
 use dujiang_types::UnitId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dujiang_api::Object;
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_types::validation::join;
 use ipnet::Ipv4Net;
 

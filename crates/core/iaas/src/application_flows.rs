@@ -3,7 +3,8 @@
 //! An application opens TCP connections to external systems and machines, and calls other applications through the gateways.
 //! [`compile`] yields what sandboxes and gateways enforce, and [`check`] explains one connection from the same rules.
 
-use dujiang_api::platform::{Application, DEV_TEST};
+use dujiang_api::application::Application;
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_types::isolation::{ApplicationFlows, EgressRule};
 use dujiang_types::{Code, Problem};
 
@@ -70,7 +71,7 @@ pub(crate) fn obstacle(
         {
             if owner.spec.image.is_some() {
                 Some(on_kubernetes)
-            } else if owner.spec.sdk || !owner.spec.database {
+            } else if !owner.spec.workload().has_bindings() || !owner.spec.database {
                 Some(
                     "machines can use only the database of an application that has `database: true` and is not on the SDK",
                 )

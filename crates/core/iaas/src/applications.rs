@@ -1,8 +1,9 @@
 //! The rules that tie applications and their subscriptions to environments and zones.
 
-use dujiang_api::database_options::SIZE_MIB_DEFAULT;
-use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DMZ};
-use dujiang_api::publication::ApiSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::datacenter::{DEV_TEST, DMZ};
+use dujiang_api::postgres::options::SIZE_MIB_DEFAULT;
+use dujiang_api::traffic::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_types::{FieldError, Problem};
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
+use dujiang_api::application::Application;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::Application;
 use dujiang_types::HostId;
 
 use crate::inventory::Inventory;

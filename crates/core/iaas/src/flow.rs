@@ -5,7 +5,7 @@
 use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
 use dujiang_types::{Code, Problem, Scope};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use dujiang_api::bucket::{BucketBacked, BucketSpec};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::bucket::{BucketBacked, BucketSpec};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Decoded, Document, Kind, Object};
 use dujiang_types::{DcId, ObjectMeta, Scope, ScopeLevel};

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::{Document, Kind as _, Object};
 use dujiang_types::{Code, Problem};
 use ipnet::Ipv4Net;

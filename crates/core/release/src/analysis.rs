@@ -3,7 +3,7 @@
 //! A step fails only on statistical evidence that persists, and passes only on a sufficient sample without a measured
 //! regression. Anything else waits, until a timeout.
 
-use dujiang_api::canary::TrackSample;
+use dujiang_api::application::canary::TrackSample;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

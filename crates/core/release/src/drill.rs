@@ -1,6 +1,6 @@
 //! The rules of recovery drills that need no platform: valid commands, the load's output, and which results count.
 
-use dujiang_api::command::{CommandOutput, DrillCommands};
+use dujiang_api::operation::command::{CommandOutput, DrillCommands};
 use dujiang_types::{DcId, FieldErrors};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

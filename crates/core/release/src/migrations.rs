@@ -1,6 +1,6 @@
 //! Orders a release's schema migrations around its rollout: expand before it, contract after it.
 
-use dujiang_api::migration::{Migration, replaced_versions};
+use dujiang_api::unit::migration::{Migration, replaced_versions};
 
 /// A release that would break the order of expand and contract migrations.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

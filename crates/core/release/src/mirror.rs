@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
 use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
 use dujiang_types::FieldErrors;
 use dujiang_types::validation::check_url;

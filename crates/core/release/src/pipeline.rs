@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::canary::Cohort;
-use dujiang_api::command::DrillCommands;
-use dujiang_api::kind::qualify;
-use dujiang_api::platform::{ApplicationSpec, Empty};
-use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet, settings};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::canary::Cohort;
+use dujiang_api::operation::command::DrillCommands;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::qualify;
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet, config};
 use dujiang_types::ids::check_name;
 use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::validation::{check_url, join};
@@ -568,7 +569,7 @@ impl Kind for PipelineSecretSpec {
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        settings::validate("spec.secrets", &new.spec.secrets, errors);
+        config::validate("spec.secrets", &new.spec.secrets, errors);
     }
 
     fn references(secret: &Object<Self>) -> Vec<Reference> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dujiang_api::process::ProcessSpec;
+use dujiang_api::application::process::ProcessSpec;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use dujiang_api::database_options::DatabaseOptions;
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::member_set::MemberSetSpec;
-use dujiang_api::platform::RouteRule;
-use dujiang_api::process::WEB;
-use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec};
+use dujiang_api::application::features::{
+    AutoscaleSpec, BucketSpec, CacheSpec, JobSpec, ReplicatedVolumeSpec,
+};
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::member_set::MemberSetSpec;
+use dujiang_api::application::process::WEB;
+use dujiang_api::application::route::RouteRule;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_types::ids::check_name;
 use dujiang_types::{AppId, DcId, Scope};
 use serde::Deserialize;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::instances::ReleaseRef;
-use dujiang_api::kind::Harmless;
-use dujiang_api::platform::Empty;
+use dujiang_api::application::instances::ReleaseRef;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::Harmless;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{FieldErrors, Scope, ScopeLevel};

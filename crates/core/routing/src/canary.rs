@@ -6,7 +6,7 @@
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use dujiang_api::canary::{Cohort, HEADER_CUSTOMER};
+use dujiang_api::application::canary::{Cohort, HEADER_CUSTOMER};
 use dujiang_types::ids::SLOT_COUNT;
 use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{Slot, slot_of};

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use dujiang_api::application::canary::CanaryTraffic;
+use dujiang_api::application::route::{
+    KeyForm, KeySource, RouteLimits, RouteRule, SessionAffinity,
+};
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
-use dujiang_api::cache::CacheRoute;
-use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule, SessionAffinity};
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::storage::cache::CacheRoute;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
 use dujiang_types::ids::SLOT_COUNT;
 use dujiang_types::import::is_alias;
 use dujiang_types::scope::{name_of, sibling_id};

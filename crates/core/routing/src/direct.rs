@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use dujiang_api::application::route::RouteLimits;
 use dujiang_api::bindings::UnitAssignments;
-use dujiang_api::platform::RouteLimits;
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Epoch, HostId, Revision, UnitId};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Derives the routing table of a DMZ gateway. This file decides what such a gateway may learn.
 
-use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
+use dujiang_api::application::route::{KeySource, RouteLimits, RouteRule};
 
 use crate::decision::{CompiledApplication, CompiledTable};
 use crate::table::{ApplicationRoute, CertificateRoute, RoutingTable};

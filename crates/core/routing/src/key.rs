@@ -1,6 +1,6 @@
 //! Maps routing keys to slots.
 
-use dujiang_api::platform::{CheckDigit, KeyForm};
+use dujiang_api::application::route::{CheckDigit, KeyForm};
 use dujiang_types::routing_key::mod11_10;
 use dujiang_types::{Slot, slot_of};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dujiang_api::proxies::TrustedProxies;
+use dujiang_api::net::proxies::TrustedProxies;
 
 use crate::decision::CompiledTable;
 

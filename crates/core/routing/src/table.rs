@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use dujiang_api::application::canary::CanaryTraffic;
+use dujiang_api::application::member_set::{MemberRoutes, PublishedPort};
+use dujiang_api::application::route::RouteRule;
 use dujiang_api::bindings::DatabaseRoute;
-use dujiang_api::cache::CacheRoute;
-use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::dns::DnsTable;
-use dujiang_api::member_set::{MemberRoutes, PublishedPort};
-use dujiang_api::platform::RouteRule;
-use dujiang_api::proxies::TrustedProxies;
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::net::dns::DnsTable;
+use dujiang_api::net::proxies::TrustedProxies;
+use dujiang_api::storage::cache::CacheRoute;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
 use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -15,8 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::health::{ReplayMode, ReplicaHealth};
-use dujiang_api::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::postgres::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::unit::{Phase, SyncSet, Unit};
 use dujiang_types::{DcId, Epoch, Lsn, Position, Revision};
 use jiff::Timestamp;

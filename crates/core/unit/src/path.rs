@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_types::DcId;
 
 /// Time without a successful response after which failed responses make a unit unavailable, in milliseconds.
@@ -223,8 +223,8 @@ pub struct RequestPath {
     pub hosts: BTreeMap<DcId, HostPath>,
     /// Whether the instances on any host can serve all requests. Otherwise some requests need the host of the primary.
     pub is_active_active: bool,
-    /// Whether the application runs behind sidecars, which hold its statements during a move.
-    pub has_sidecars: bool,
+    /// Whether the application's statements wait for the new primary during a move.
+    pub holds_statements: bool,
     /// The recent successful and failed responses to the unit's clients.
     pub responses: Responses,
     /// The recent requests that were rejected because of overload.

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::datacenter::DataCenter;
 use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
-use dujiang_api::platform::DataCenter;
 use dujiang_api::unit::{Phase, Placement, Unit};
 use dujiang_types::{DcId, HostId, RegionId};
 

@@ -3,8 +3,10 @@
 //! Unlike the safety rules, which reject only on known facts, a readiness check fails when its input is
 //! unknown.
 
-use dujiang_api::readiness::{Aspect, CertificateStatus, Check, FailoverReadiness, TestPromotion};
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::unit::readiness::{
+    Aspect, CertificateStatus, Check, FailoverReadiness, TestPromotion,
+};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;

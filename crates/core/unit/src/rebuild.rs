@@ -2,7 +2,7 @@
 //!
 //! The agent applies these rules to damaged replicas, and the control plane applies them to operators' requests.
 
-use dujiang_api::health::{RebuildRequest, ReplicaHealth};
+use dujiang_api::postgres::health::{RebuildRequest, ReplicaHealth};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::DcId;
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::report::{ReplicaReport, ReplicaState};
-use dujiang_api::rpo::{
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
+use dujiang_api::unit::Durability;
+use dujiang_api::unit::rpo::{
     CurrentRpo, DurabilityView, PotentialDataLoss, ReplicaStats, ReplicationLag,
 };
-use dujiang_api::unit::Durability;
 use dujiang_types::{DcId, Epoch, Lsn};
 use jiff::Timestamp;
 
@@ -317,8 +317,8 @@ pub fn potential_data_loss(
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::health::ReplicaHealth;
-    use dujiang_api::report::{DataState, StandbyReport};
+    use dujiang_api::postgres::health::ReplicaHealth;
+    use dujiang_api::protocol::report::{DataState, StandbyReport};
     use dujiang_types::{Position, Revision};
 
     use super::*;

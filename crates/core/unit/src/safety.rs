@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use dujiang_api::rpo::HostStats;
+use dujiang_api::unit::rpo::HostStats;
 use dujiang_api::unit::{FailoverPolicy, LastFailover};
 use dujiang_types::DcId;
 use dujiang_types::rule::Verdict;

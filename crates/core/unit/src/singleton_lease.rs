@@ -4,7 +4,7 @@
 //! stored afterwards, and that write may fail or be repeated. A new leader assumes that its predecessor has just
 //! granted the lease.
 
-use dujiang_api::singleton::{LEASE_MS, LeaseAction, LeaseRequest};
+use dujiang_api::application::singleton::{LEASE_MS, LeaseAction, LeaseRequest};
 use dujiang_types::{Epoch, HostId, Revision};
 
 /// The milliseconds between the expiry of a lease and the choice of a successor. The margin covers clock drift, and the

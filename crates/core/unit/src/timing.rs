@@ -1,6 +1,6 @@
 //! Timeouts and thresholds of the failover state machine, for each [`TimingProfile`].
 
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
 
 /// The longest that a guard takes to kill PostgreSQL, in milliseconds.
 pub const KILL_MS_MAX: u64 = 430;

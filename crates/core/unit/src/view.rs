@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
-use dujiang_api::rpo::{HostStats, ReplicaStats};
+use dujiang_api::protocol::report::{
+    DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport,
+};
+use dujiang_api::unit::rpo::{HostStats, ReplicaStats};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;

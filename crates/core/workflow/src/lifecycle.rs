@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Approval, Operation, OperationSpec, OperationState, OperationStatus};
+use dujiang_api::resource::diff::Diff;
 use jiff::Timestamp;
 
 use crate::engine::is_irreversible;

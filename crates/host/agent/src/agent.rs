@@ -469,9 +469,10 @@ impl Agent {
         let resources = self.resources.borrow();
         let applications = &resources.applications;
         Settings {
-            has_sidecars: applications
+            connector: applications
                 .get(&unit.spec.application)
-                .is_some_and(|application| !application.spec.sdk),
+                .map(|application| application.spec.workload().connector())
+                .unwrap_or_default(),
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),

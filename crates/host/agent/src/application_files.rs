@@ -207,11 +207,17 @@ impl Endpoint {
 }
 
 /// Replaces the missing and damaged copies of a file, and returns whether there were any. `None` if the file is new.
-async fn repair(targets: &[Arc<FileRepository>], name: &str, content: &[u8]) -> Option<Result<bool, FileError>> {
+async fn repair(
+    targets: &[Arc<FileRepository>],
+    name: &str,
+    content: &[u8],
+) -> Option<Result<bool, FileError>> {
     application_files::get(targets, name).await.ok()?;
 
     // A repository that hangs must not delay the error, which comes from `put`.
-    let reads = targets.chunks(1).map(|one| application_files::get(one, name));
+    let reads = targets
+        .chunks(1)
+        .map(|one| application_files::get(one, name));
     let copies = timeout(COPIES_TIMEOUT, try_join_all(reads)).await;
     let has_lost_copy = matches!(copies, Ok(Err(_)));
 
@@ -244,8 +250,13 @@ async fn handle(
         };
         let stored = endpoint.store(quota, repositories, name, content).await;
         stored.map(|is_written| {
- if is_written { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
-})
+            if is_written {
+                StatusCode::CREATED
+            } else {
+                StatusCode::NO_CONTENT
+            }
+            .into_response()
+        })
     } else {
         let content = application_files::get(&repositories, &name).await;
         content.map(Vec::into_response).map_err(UploadError::File)
@@ -285,7 +296,9 @@ mod tests {
         let repaired = async || repair(&targets, NAME, b"abc").await.map(Result::unwrap);
 
         assert_eq!(repaired().await, None);
-        application_files::put(&targets, NAME, b"abc").await.unwrap();
+        application_files::put(&targets, NAME, b"abc")
+            .await
+            .unwrap();
         assert_eq!(repaired().await, Some(false));
 
         let copy = dir.path().join("west/files/ba").join(NAME);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
 
-use dujiang_api::member_set::DataScript;
+use dujiang_api::application::member_set::DataScript;
 use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_redis::{Scratch, Server, executable};
 use dujiang_service::files;

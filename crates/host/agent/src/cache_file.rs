@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::Resource;
-use dujiang_api::cache::CacheStatus;
+use dujiang_api::application::Application;
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::datacenter::{DataCenter, TimingProfile};
 use dujiang_api::host::Host;
-use dujiang_api::platform::{Application, DataCenter, TimingProfile};
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::storage::cache::CacheStatus;
 use dujiang_api::unit::Unit;
 use dujiang_assignment::{
     Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, SharedDocuments, UnitSummary,

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::command::{CommandOutput, CommandRequest};
-use dujiang_api::instances::COMMAND_NUMBER;
-use dujiang_api::report::Dependency;
+use dujiang_api::application::instances::COMMAND_NUMBER;
+use dujiang_api::operation::command::{CommandOutput, CommandRequest};
+use dujiang_api::protocol::report::Dependency;
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_kubernetes::CommandPod;
 use dujiang_service::process::{Process, Spec, append_log};

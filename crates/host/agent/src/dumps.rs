@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_artifact::sha256_of_file;
 use dujiang_client::Method;
 use dujiang_client::tasks::{TaskError, TaskHandle};

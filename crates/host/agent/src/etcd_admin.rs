@@ -4,7 +4,7 @@
 use std::io;
 
 use async_trait::async_trait;
-use dujiang_api::member::EtcdMember;
+use dujiang_api::host::etcd_member::EtcdMember;
 use dujiang_pki::Identity;
 use futures_util::future::BoxFuture;
 

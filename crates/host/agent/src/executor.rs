@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::object_store::OBJECT_STORE;
+use dujiang_api::storage::object_store::OBJECT_STORE;
 use dujiang_assignment::{StorageReport, Work};
 use dujiang_client::EndpointTasks;
 use dujiang_client::tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};

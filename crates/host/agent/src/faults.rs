@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use dujiang_api::drill::HostFault;
+use dujiang_api::operation::drill::HostFault;
 use dujiang_client::Client;
 use dujiang_local::processes;
 use dujiang_service::files;

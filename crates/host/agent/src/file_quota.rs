@@ -110,7 +110,7 @@ impl FileQuota {
 mod tests {
     use std::fs;
 
-    use dujiang_api::platform::Empty;
+    use dujiang_api::resource::Empty;
     use dujiang_backup::file_usage::{QUOTA_GIB_DEFAULT, QUOTA_LABEL};
     use serde_json::json;
 

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::application::Application;
+use dujiang_api::datacenter::DataCenter;
 use dujiang_api::host::Host;
-use dujiang_api::platform::{Application, DataCenter};
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_api::unit::Unit;
 use dujiang_api::{Kind, Object};
 use dujiang_assignment::{Assignment, Section, UnitSummary};
@@ -58,7 +59,7 @@ pub(crate) fn unit(
 /// The settings of a replica in the unit's home.
 pub(crate) fn replica_settings(dir: &Path, unit: &Unit) -> Settings {
     Settings {
-        has_sidecars: false,
+        connector: dujiang_api::application::workload::Connector::Sdk,
         unit: unit.id().parse().unwrap(),
         dc: unit.spec.home.clone(),
         member: unit.spec.home.clone(),

@@ -4,10 +4,10 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
-use dujiang_api::health::ReplicaHealth;
+use dujiang_api::postgres::health::ReplicaHealth;
+use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::protocol::{PromiseReply, PromiseRequest};
-use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
-use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::unit::rpo::ReplicaStats;
 use dujiang_postgres::{Replica, Settings, State};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;

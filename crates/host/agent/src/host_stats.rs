@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dujiang_api::rpo::HostStats;
+use dujiang_api::unit::rpo::HostStats;
 use dujiang_service::sandbox::check_disk_weights;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Uid;

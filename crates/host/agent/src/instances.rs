@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_pki::{Keyring, Role};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec, tail};
@@ -133,7 +133,7 @@ impl Instances {
         let on_sdk = resources
             .applications
             .iter()
-            .filter(|(_, application)| application.spec.sdk);
+            .filter(|(_, application)| application.spec.workload().holds_credentials());
         self.missing_keys = on_sdk
             .filter_map(|(name, application)| {
                 Some((

@@ -153,9 +153,10 @@ fn is_complete(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> b
 
     let has_passwords = resources.application_units.iter().all(|(name, unit)| {
         let application = resources.applications.get(&unit.application);
-        let has_sidecars = application
-            .is_some_and(|application| !application.spec.sdk && application.runs_on(host));
-        let is_needed = has_sidecars || resources.unit_on(name, host).is_some();
+        let serves_bindings = application.is_some_and(|application| {
+            application.spec.workload().has_bindings() && application.runs_on(host)
+        });
+        let is_needed = serves_bindings || resources.unit_on(name, host).is_some();
         let role = credential_name(unit.application.as_str(), unit.password_generation);
 
         !is_needed || !keyring.password(name, &role).is_empty()

@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::member_set::DataScript;
+use dujiang_api::application::member_set::DataScript;
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_members::{NotUtf8, Purpose, Request, Server, Tunnel, run_script};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use dujiang_api::health::ReplayMode;
-use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::postgres::health::ReplayMode;
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
 use dujiang_database::report::BackupStatus;
 use dujiang_service::metrics::MetricFamily;
 use dujiang_types::UnitId;

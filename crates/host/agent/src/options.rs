@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::application::member_set;
 use dujiang_api::host::HostSpec;
-use dujiang_api::member_set;
 use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::readiness::{CertificateStatus, Findings, PreflightCheck, TestPromotion};
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::readiness::{CertificateStatus, Findings, PreflightCheck, TestPromotion};
 use dujiang_client::tasks::TaskHandle;
 use dujiang_pki::{AllowedPeers, Connector, Error, Peer, Role};
 use dujiang_postgres::{PostgresError, Settings, test_promotion};

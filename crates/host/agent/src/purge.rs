@@ -11,9 +11,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use dujiang_api::Kind as _;
-use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::application::member_set;
 use dujiang_api::deletion::TombstoneSpec;
-use dujiang_api::member_set;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_service::process::remove_log;
 use dujiang_service::{files, lock};

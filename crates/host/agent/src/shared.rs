@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::cache::CacheReport;
-use dujiang_api::report::InstanceReport;
-use dujiang_api::rpo::HostStats;
+use dujiang_api::protocol::report::InstanceReport;
+use dujiang_api::storage::cache::CacheReport;
+use dujiang_api::unit::rpo::HostStats;
 use dujiang_assignment::StorageReport;
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
+use dujiang_api::application::singleton::{LEASE_MS, LeaseAction, LeaseRequest};
 use dujiang_api::protocol::Lease;
-use dujiang_api::singleton::{LEASE_MS, LeaseAction, LeaseRequest};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lease_file::{LeaseFile, LocalLease};
 use dujiang_service::{files, lock};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::member_set::MemberReport;
-use dujiang_api::process::WORKER_MIN_READY;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::application::member_set::MemberReport;
+use dujiang_api::application::process::WORKER_MIN_READY;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_service::process::{Process, ProcessSupervisor, Spec};
 use dujiang_service::sandbox::{read_isolation, read_written_files};
 use dujiang_types::tolerant;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_pki::{AllowedPeers, Bundle, Connector, EtcdFiles, KeyStore, LoadedTrust, Role};
 use dujiang_types::error::chain;
 use dujiang_types::keys::KeyName;

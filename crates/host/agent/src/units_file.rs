@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::Placement;
 use dujiang_types::units_file::{FILES_PORT, LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
 use dujiang_types::{HostId, UnitId};

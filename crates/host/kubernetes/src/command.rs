@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::command::CommandOutput;
+use dujiang_api::operation::command::CommandOutput;
 use futures_util::AsyncReadExt as _;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};

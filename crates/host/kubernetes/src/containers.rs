@@ -1,9 +1,10 @@
 //! Builds the containers of a Pod.
 
+use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT};
-use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::process::ProcessType;
-use dujiang_api::variables::Invocation;
+use dujiang_api::config::variables::Invocation;
 use dujiang_launcher::PROGRAM_UID;
 use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
     let mut command = vec![literal(&template.command)];
     let mut mounts = vec![json!({"name": "tmp", "mountPath": "/tmp"})];
 
-    if workload.application.spec.sdk {
+    if workload.connector() == Connector::Sdk {
         let files = [
             ("units", UNITS_FILE),
             ("secret", KEYRING_FILE),
@@ -73,7 +74,7 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
     container["volumeMounts"] = mounts.into();
 
     // The sidecar decides whether the program is hung.
-    if needs_hooks && !workload.application.spec.sdk {
+    if needs_hooks && workload.connector() == Connector::Sidecar {
         container["livenessProbe"] = json!({"tcpSocket": {"port": POD_LIVENESS_PORT},
             "periodSeconds": 2, "failureThreshold": 3, "terminationGracePeriodSeconds": 1});
     }

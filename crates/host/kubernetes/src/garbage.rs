@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::application::member_set::volumes_dir;
 use dujiang_api::deletion::TombstoneSpec;
-use dujiang_api::member_set::volumes_dir;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, ClusterError, text};

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use dujiang_api::platform::{Application, KubernetesSpec, Network};
-use dujiang_api::process::ProcessType;
-use dujiang_api::variables::Invocation;
+use dujiang_api::application::Application;
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::workload::Connector;
+use dujiang_api::config::variables::Invocation;
+use dujiang_api::datacenter::KubernetesSpec;
+use dujiang_api::net::cidr::Network;
 use dujiang_assignment::{PodQuota, Section};
 use dujiang_types::{HostId, PlatformId, Scope, Secret};
 use serde_json::{Value, json};
@@ -293,7 +296,7 @@ impl DesiredState {
         let sidecar = containers::sidecar(workload, &self.cluster.sidecar_image);
         if workload.has_launcher() {
             stateful::add_launcher(&mut pod, workload, sidecar);
-        } else if !workload.application.spec.sdk {
+        } else if workload.connector() == Connector::Sidecar {
             pod["initContainers"] = json!([containers::native(sidecar)]);
         }
         if let Some(member) = self.member_of(workload) {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dujiang_api::member_set::MemberReport;
-use dujiang_api::process::ProcessType;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::application::member_set::MemberReport;
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_service::process::{HEADER_REPORT, unready_reason};
 use dujiang_types::tolerant;
 use futures_util::future::join_all;

@@ -5,9 +5,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use dujiang_api::application::process::{ProcessType, WORKER_MIN_READY};
 use dujiang_api::bindings::BINDINGS_FILE;
-use dujiang_api::process::{ProcessType, WORKER_MIN_READY};
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use futures_util::future::{OptionFuture, join_all};
 use kube::ResourceExt as _;
 use serde_json::Value;

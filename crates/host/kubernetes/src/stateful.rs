@@ -6,10 +6,10 @@
 //! container `sidecar`         tells the launcher when to start and stop the program, and which scripts to run
 //! ```
 
+use dujiang_api::application::member_set::{CLUSTER_DIR, MemberRoutes};
+use dujiang_api::application::process::ProcessType;
 use dujiang_api::bindings::POD_MEMBER_PORT;
-use dujiang_api::member_set::{CLUSTER_DIR, MemberRoutes};
-use dujiang_api::process::ProcessType;
-use dujiang_api::replicated_volume::MOUNT_PATH;
+use dujiang_api::storage::replicated_volume::MOUNT_PATH;
 use dujiang_launcher::{INSTALL_DIR, PROGRAM_FILE, PROGRAM_UID, installed_command};
 use dujiang_types::HostId;
 use serde_json::{Value, json};

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::{InstanceSet, InstanceTemplate};
+use dujiang_api::application::member_set::binding_variables;
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{CONFIG_FILE, POD_SETTINGS_DIR, Ports, SECRETS_FILE};
-use dujiang_api::instances::{InstanceSet, InstanceTemplate};
-use dujiang_api::member_set::binding_variables;
-use dujiang_api::platform::Application;
-use dujiang_api::process::ProcessType;
-use dujiang_api::report::Dependency;
-use dujiang_api::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
+use dujiang_api::config::variables::{
+    ExpansionError, Invocation, SettingValues, Variables, expand,
+};
+use dujiang_api::protocol::report::Dependency;
 use dujiang_types::headers::ENV_SUPERVISED;
 use dujiang_types::{AppId, Secret};
 
@@ -66,6 +69,10 @@ pub struct Workload {
 }
 
 impl Workload {
+    pub(crate) fn connector(&self) -> Connector {
+        self.application.spec.workload().connector()
+    }
+
     /// The names of the workload's instances, such as `shop-0`.
     pub fn instance_names(&self) -> impl Iterator<Item = String> {
         let numbers = self.numbers.clone();
@@ -95,7 +102,7 @@ impl Workload {
         if self.has_launcher() {
             return Ok(Invocation::default());
         }
-        if self.application.spec.sdk {
+        if self.connector() == Connector::Sdk {
             let mut env = template.env.clone();
             env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
             return Ok(Invocation {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::health::RepairStep;
+use dujiang_api::postgres::health::RepairStep;
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 use dujiang_types::loss::LossManifest;

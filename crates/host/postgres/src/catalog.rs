@@ -198,7 +198,7 @@ impl Replica {
                 required_acks: 1,
             },
         );
-        let outbox = self.settings.has_sidecars.then(|| {
+        let outbox = self.settings.connector.has_platform_outbox().then(|| {
             format!(
                 "CREATE SCHEMA outbox AUTHORIZATION {app}; SET ROLE {app};\n{}\n{}\nRESET ROLE;\n\n",
                 dujiang_outbox::SCHEMA,

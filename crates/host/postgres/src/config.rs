@@ -6,8 +6,9 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use dujiang_api::database_extensions::PGAUDIT;
-use dujiang_api::parameters::{AUTO_EXPLAIN, PGAUDIT_LOG};
+use dujiang_api::application::workload::Connector;
+use dujiang_api::postgres::extensions::PGAUDIT;
+use dujiang_api::postgres::parameters::{AUTO_EXPLAIN, PGAUDIT_LOG};
 use dujiang_api::unit::SyncSet;
 use dujiang_service::{files, lock};
 use dujiang_types::DcId;
@@ -182,7 +183,7 @@ impl ConfigFiles {
         let managed = main_text(&values);
         let mut hba = hba_text(settings, state.open);
         // Sidecars read from a standby only while it follows a primary. A promotion removes the upstream first.
-        if settings.has_sidecars && upstream.is_some() {
+        if settings.connector.reads_standbys() && upstream.is_some() {
             let app = &settings.application;
             let _ = writeln!(hba, "hostssl \"{app}\" \"{app}\" all {AUTH}");
         }
@@ -474,10 +475,9 @@ fn parameters(
 
     // A client that dies inside a transaction must not keep its locks. But an ordinary program may be idle in a
     // transaction, or pause while it reads a result, which the TCP timeout cannot distinguish from a crash.
-    let (tcp_timeout, idle_timeout) = if settings.has_sidecars {
-        ("30s", "0")
-    } else {
-        ("5s", "10s")
+    let (tcp_timeout, idle_timeout) = match settings.connector {
+        Connector::Sidecar => ("30s", "0"),
+        Connector::Sdk => ("5s", "10s"),
     };
     let mut values = vec![
         ("listen_addresses", listen),
@@ -633,7 +633,7 @@ fn with_custom(
 
     for (name, value) in custom
         .iter()
-        .filter(|(name, value)| dujiang_api::parameters::check(name, value).is_ok())
+        .filter(|(name, value)| dujiang_api::postgres::parameters::check(name, value).is_ok())
     {
         let _ = writeln!(text, "{name} = '{value}'");
     }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dujiang_api::dependency::{DataDependency, DependencyKind, MISSING};
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind, MISSING};
 use dujiang_service::files::FileVersion;
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};

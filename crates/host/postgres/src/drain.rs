@@ -37,7 +37,7 @@ impl Replica {
     /// Returns `None` if a client is still active after the `drain_ms_max` of the timing profile. A server that does not
     /// respond counts as drained, because leaving it is then more urgent than its transactions.
     pub async fn drain_sidecars(&self) -> Option<Drained> {
-        if !self.settings.has_sidecars {
+        if !self.settings.connector.holds_statements() {
             return Some(Drained { _session: None });
         }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::report::Drift;
+use dujiang_api::protocol::report::Drift;
 use dujiang_api::unit::UnverifiedInterval;
 use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;

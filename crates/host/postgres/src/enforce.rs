@@ -3,7 +3,7 @@
 //! This check only repairs and reports. The checks in `fence.sql` are what keep an unsafe commit from being
 //! acknowledged.
 
-use dujiang_api::report::Drift;
+use dujiang_api::protocol::report::Drift;
 use dujiang_api::unit::UnverifiedInterval;
 use dujiang_service::lock;
 use jiff::Timestamp;

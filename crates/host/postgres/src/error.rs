@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use dujiang_api::health::RepairStep;
+use dujiang_api::postgres::health::RepairStep;
 use tokio_postgres::error::SqlState;
 
 /// Why a replica operation failed.

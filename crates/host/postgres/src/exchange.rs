@@ -13,8 +13,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use dujiang_api::ownership::Exchange;
 use dujiang_api::unit::UnitStatus;
+use dujiang_api::unit::ownership::Exchange;
 use dujiang_service::files;
 use dujiang_types::Epoch;
 use dujiang_types::shadow::principal_id;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dujiang_api::database_extensions::OPTIONAL;
+use dujiang_api::postgres::extensions::OPTIONAL;
 
 use crate::error::{PostgresError, file_error};
 

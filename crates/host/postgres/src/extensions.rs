@@ -5,8 +5,9 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use dujiang_api::database_extensions::{self, ExtensionError, OPTIONAL, PGAUDIT};
-use dujiang_api::parameters::PGAUDIT_LOG;
+use dujiang_api::postgres::extensions;
+use dujiang_api::postgres::extensions::{ExtensionError, OPTIONAL, PGAUDIT};
+use dujiang_api::postgres::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::Unit;
 
 use crate::error::PostgresError;
@@ -95,11 +96,11 @@ impl Replica {
         for name in needed {
             if !available.contains(&name) {
                 let name = name.replace(char::is_control, " ");
-                obstacles.push(match database_extensions::check(&name, &allowed) {
+                obstacles.push(match extensions::check(&name, &allowed) {
                     Ok(()) => ExtensionError::NotInstalled { name },
                     Err(error) => error,
                 });
-            } else if let Err(error) = database_extensions::check(&name, &allowed)
+            } else if let Err(error) = extensions::check(&name, &allowed)
                 && (OPTIONAL.contains(&name.as_str()) || !is_trusted(local, &name).await?)
             {
                 obstacles.push(error);

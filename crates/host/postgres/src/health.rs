@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
-use dujiang_api::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::postgres::health::{ReplayMode, ReplicaHealth};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
 use dujiang_unit::agent::Process;

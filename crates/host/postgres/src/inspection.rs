@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use dujiang_api::operation::upgrade::PENDING_GUARD;
 use dujiang_api::unit::Unit;
-use dujiang_api::upgrade::PENDING_GUARD;
 use dujiang_database::report::{DatabaseReport, DatabaseSession};
 use dujiang_service::proc;
 

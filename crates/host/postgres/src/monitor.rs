@@ -1,6 +1,6 @@
 //! Tracks damage indicators and replay lag across the observations of one data directory.
 
-use dujiang_api::health::{Replay, ReplayMode};
+use dujiang_api::postgres::health::{Replay, ReplayMode};
 use dujiang_types::{Lsn, Position};
 use dujiang_unit::agent::Process;
 use dujiang_unit::damage::{Detector, ends_record};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dujiang_api::report::StandbyReport;
+use dujiang_api::protocol::report::StandbyReport;
 use dujiang_service::lock;
 use dujiang_service::process::Priority;
 use dujiang_types::{DcId, Epoch, Lsn, Position};

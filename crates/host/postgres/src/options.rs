@@ -1,6 +1,6 @@
 //! Creates the roles and extensions that an application declares, and carries its roles to another database.
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::postgres::options::DatabaseOptions;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
@@ -78,7 +78,7 @@ impl Replica {
             .rows("create the declared roles", &roles)
             .await?;
 
-        let outbox = if self.settings.has_sidecars {
+        let outbox = if self.settings.connector.has_platform_outbox() {
             dujiang_outbox::HEAD_LIMIT
         } else {
             ""

@@ -41,7 +41,10 @@ pub(crate) fn interfering_sql(is_reader: &str) -> String {
 /// their end. Returns whether the backlog remains, in which case the application itself retains the notifications.
 pub(crate) async fn end_notification_backlog(session: &Session) -> Result<bool, PostgresError> {
     let backlog = format!("SELECT WHERE {HAS_NOTIFICATION_BACKLOG}");
-    if !session.exists("measure the notifications", &backlog).await? {
+    if !session
+        .exists("measure the notifications", &backlog)
+        .await?
+    {
         return Ok(false);
     }
 
@@ -51,8 +54,14 @@ pub(crate) async fn end_notification_backlog(session: &Session) -> Result<bool, 
             "SELECT pid, pg_terminate_backend(pid, {wait_ms}) FROM pg_stat_activity
              WHERE (usename = '{ROLE_READ_ONLY}' OR starts_with(usename, 'dujiang_feed_')) AND {MAY_FILL_QUEUE}"
         );
-        for pid in session.column::<i32>("terminate sessions", &terminate).await? {
-            tracing::warn!(pid, "terminating a read-only session, because notifications pile up");
+        for pid in session
+            .column::<i32>("terminate sessions", &terminate)
+            .await?
+        {
+            tracing::warn!(
+                pid,
+                "terminating a read-only session, because notifications pile up"
+            );
         }
     }
 

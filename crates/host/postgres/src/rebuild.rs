@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::health::{Quarantine, RebuildOutcome};
+use dujiang_api::postgres::health::{Quarantine, RebuildOutcome};
 use dujiang_service::files;
 use dujiang_unit::agent::Data;
 use jiff::Timestamp;

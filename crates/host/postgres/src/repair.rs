@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::health::{Repair, RepairStep};
+use dujiang_api::postgres::health::{Repair, RepairStep};
 use dujiang_service::process::Priority;
 use dujiang_service::{lock, proc};
 use dujiang_types::Lsn;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
-use dujiang_api::dependency::DataDependency;
-use dujiang_api::health::Repair;
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
+use dujiang_api::postgres::dependency::DataDependency;
+use dujiang_api::postgres::health::Repair;
 use dujiang_api::unit::{LossHistory, SyncSet};
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;

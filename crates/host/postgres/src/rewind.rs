@@ -17,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::health::RepairStep;
+use dujiang_api::postgres::health::RepairStep;
 use dujiang_service::{files, lock};
 use dujiang_types::Lsn;
 use nix::sys::statvfs::statvfs;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::migration::Migration;
+use dujiang_api::unit::migration::Migration;
 use dujiang_database::schema::{Definitions, SchemaObjects, SchemaState, checksum};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::application::workload::Connector;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_api::unit::UnitSpec;
 use dujiang_pki::{Identity, Keyring};
 use dujiang_service::sandbox::Budget;
@@ -52,8 +53,8 @@ const SESSION_MEMORY_MIB: u32 = 6;
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Whether the application connects through sidecars, which get an outbox and time to disconnect before a move.
-    pub has_sidecars: bool,
+    /// The code through which the application connects.
+    pub connector: Connector,
     /// The unit that this replica belongs to.
     pub unit: UnitId,
     /// The data center in which this replica runs.
@@ -101,10 +102,9 @@ impl Settings {
     /// The connection limit of the application's role. The limit never changes, because a standby must allow as many
     /// connections as its primary.
     pub(crate) fn connections_max(&self) -> u32 {
-        if self.has_sidecars {
-            SIDECAR_CONNECTIONS_MAX
-        } else {
-            SDK_CONNECTIONS_MAX
+        match self.connector {
+            Connector::Sidecar => SIDECAR_CONNECTIONS_MAX,
+            Connector::Sdk => SDK_CONNECTIONS_MAX,
         }
     }
 

@@ -40,7 +40,7 @@ mod tests {
         ] {
             let mut values = Vec::new();
             for (name, value) in size_parameters(bytes) {
-                dujiang_api::parameters::check(name, &value).unwrap();
+                dujiang_api::postgres::parameters::check(name, &value).unwrap();
                 values.push(value);
             }
             assert_eq!(values, expected);

@@ -4,7 +4,7 @@
 //! needs such a row blocks the standby's replay. PostgreSQL cancels that query after 30 seconds
 //! (`max_standby_streaming_delay`). The agent ends the query earlier if the WAL that waits could prolong a failover.
 
-use dujiang_api::health::Replay;
+use dujiang_api::postgres::health::Replay;
 use dujiang_service::lock;
 
 use crate::error::PostgresError;
@@ -59,7 +59,7 @@ impl Replica {
         session: &Session,
         condition: &str,
     ) -> Result<(), PostgresError> {
-        if !self.settings.has_sidecars {
+        if !self.settings.connector.reads_standbys() {
             return Ok(());
         }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use dujiang_api::health::{Quarantine, RebuildOutcome};
+use dujiang_api::postgres::health::{Quarantine, RebuildOutcome};
 use dujiang_api::unit::{LossHistory, SyncSet};
 use dujiang_service::{files, lock};
 use dujiang_types::{DcId, Epoch, Position};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::unit::rpo::ReplicaStats;
 use tokio::time::timeout;
 
 use crate::error::PostgresError;

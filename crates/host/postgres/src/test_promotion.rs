@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::readiness::PromotionStats;
 use dujiang_api::unit::SyncSet;
+use dujiang_api::unit::readiness::PromotionStats;
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::files;
 use dujiang_types::Epoch;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_api::instances::search_path;
+use dujiang_api::application::instances::search_path;
 use dujiang_artifact::{
     BuildOutputs, Metadata, extract, pack, pack_layers, read_text, summarize_tests,
 };

@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_api::database_options::DatabaseOptions;
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::migration::Migration;
-use dujiang_api::process::RELEASE;
-use dujiang_api::variables::{Invocation, SettingValues, Variables, expand, refers_to_setting};
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::process::RELEASE;
+use dujiang_api::config::variables::{
+    Invocation, SettingValues, Variables, expand, refers_to_setting,
+};
+use dujiang_api::postgres::options::DatabaseOptions;
+use dujiang_api::unit::migration::Migration;
 use dujiang_release::project::Project;
 use dujiang_service::files;
 
@@ -327,7 +329,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::variables::ExpansionError;
+    use dujiang_api::config::variables::ExpansionError;
 
     use super::*;
     use crate::log::Mask;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use dujiang_api::alerting::{HEARTBEAT, MailSpec, SEVERITIES};
 use dujiang_api::telemetry::TelemetrySpec;
+use dujiang_api::telemetry::alerting::{HEARTBEAT, MailSpec, SEVERITIES};
 use serde_json::{Value, json};
 
 use crate::config::tls;

@@ -7,8 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use dujiang_api::Resource;
+use dujiang_api::application::Application;
+use dujiang_api::datacenter::{DataCenter, DataCenterSpec};
 use dujiang_api::host::{self, Host};
-use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::ScrapeJob;
 use dujiang_pki::{Role, SpiffeId};

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::alerting::CREDENTIALS_DIR;
 use dujiang_api::telemetry::EXPORT_TENANT_HEADER;
+use dujiang_api::telemetry::alerting::CREDENTIALS_DIR;
 use dujiang_pki::Identity;
 use dujiang_service::text_file;
 use dujiang_service::{control_servers, layout};

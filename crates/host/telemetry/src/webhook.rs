@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dujiang_api::alerting::{self, ReceiverSpec, TemplateError};
+use dujiang_api::telemetry::alerting;
+use dujiang_api::telemetry::alerting::{ReceiverSpec, TemplateError};
 use dujiang_pki::external_http_client;
 use dujiang_service::text_file;
 use jiff::Timestamp;

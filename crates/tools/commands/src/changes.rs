@@ -1,6 +1,6 @@
 //! Renders the diff of a resource, for `dujiang diff` and for approvers.
 
-use dujiang_api::diff::Diff;
+use dujiang_api::resource::diff::Diff;
 
 use crate::output::Paint;
 
@@ -35,7 +35,7 @@ pub(crate) fn printable(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diff::between_specs;
+    use dujiang_api::resource::diff::between_specs;
     use serde_json::json;
 
     use super::*;

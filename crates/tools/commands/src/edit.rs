@@ -2,9 +2,9 @@
 
 use std::io::{self, Write as _};
 
-use dujiang_api::documents::SHARED_CONFIG;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config::documents::SHARED_CONFIG;
 use dujiang_api::operation::OperationResponse;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Kind, Object};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_types::{Code, Failure};

@@ -1,6 +1,6 @@
 //! Parses argument values and formats quantities for display.
 
-use dujiang_api::rpo::ReplicationLag;
+use dujiang_api::unit::rpo::ReplicationLag;
 pub use dujiang_types::parse_duration;
 pub use dujiang_types::validation::join;
 use jiff::Timestamp;

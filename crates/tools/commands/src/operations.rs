@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use dujiang_api::operation::upgrade::UpgradeProgress;
 use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, Params,
 };
-use dujiang_api::upgrade::UpgradeProgress;
 use dujiang_client::{Client, Method};
 use dujiang_release::operation::rollout_of;
 use dujiang_types::Failure;

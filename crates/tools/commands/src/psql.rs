@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::host::HostSpec;
+use dujiang_api::postgres::access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::unit::Unit;
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, DBA_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, SigningRequest};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::discovery::{Discovery, KindInfo};
+use dujiang_api::resource::discovery::{Discovery, KindInfo};
 use dujiang_client::Client;
 use dujiang_types::{Failure, Scope};
 use serde::Serialize;

@@ -1,9 +1,9 @@
 //! The server's verdicts as lines for a terminal: the headline, each problem with its remedy, and the data at risk.
 
+use dujiang_api::status::summary::{Problem, Subject, Summary};
+use dujiang_api::status::verdict::Health;
 use dujiang_api::status::{Status, UnitView};
-use dujiang_api::summary::{Problem, Subject, Summary};
 use dujiang_api::unit::Phase;
-use dujiang_api::verdict::Health;
 use jiff::Timestamp;
 
 use crate::format;

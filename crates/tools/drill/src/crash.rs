@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use dujiang_api::drill::HostFault;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::operation::drill::HostFault;
 use dujiang_api::status::Status;
 use dujiang_hooks::journal::now_us;
 use dujiang_hooks::protocol::WorkloadRequest;

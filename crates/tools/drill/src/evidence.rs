@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::drill::Drill;
+use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
 use dujiang_evidence::{

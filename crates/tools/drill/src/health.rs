@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
 use dujiang_api::operation::{Move, Operation, OperationSpec, Params};
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_client::{Client, Method};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::drill::Drill;
+use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_client::{Client, Method};
 use dujiang_hooks::environment::Environment;

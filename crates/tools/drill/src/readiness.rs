@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::readiness::{
+use dujiang_api::unit::readiness::{
     Aspect, Check, FailoverReadiness, Findings, PreflightRequest, PreflightStatus, PromotionStats,
     Readiness, TestPromotion,
 };

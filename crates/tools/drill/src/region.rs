@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::drill::HostFault;
+use dujiang_api::datacenter::DataCenterSpec;
+use dujiang_api::operation::drill::HostFault;
 use dujiang_api::operation::{
     ForcePromote, Operation, OperationSpec, OperationState, PARENT_LABEL, RecoverUnits,
 };
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
 use dujiang_api::unit::FailureDomain;
 use dujiang_client::{Client, Method};

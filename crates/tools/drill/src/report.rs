@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::rpo::ReplicationLag;
+use dujiang_api::datacenter::TimingProfile;
+use dujiang_api::unit::rpo::ReplicationLag;
 use dujiang_hooks::protocol::{Findings, Measurement, count};
 use dujiang_hooks::summary::Summary;
 use dujiang_types::{DcId, UnitId};

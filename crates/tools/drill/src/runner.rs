@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::drill::Drill;
+use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::drill::{Drill, DrillTarget};
+use dujiang_api::operation::drill::{Drill, DrillTarget};
 use dujiang_client::Client;
 use dujiang_hooks::environment::Environment;
 use dujiang_hooks::journal;

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::drill::Drill;
+use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, Params as _, Target};
 use dujiang_client::Client;
 use dujiang_hooks::environment::{Environment, not_found};

@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::archive::ArchiveSchedule;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::backup::archive::ArchiveSchedule;
 use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::{Host, HostSpec, HostStatus};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Object};

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use dujiang_api::rate_limit::{Rate, RateLimiter};
+use dujiang_api::net::rate_limit::{Rate, RateLimiter};
 use dujiang_service::lock;
 
 /// The number of limiters, which bounds the memory. The keys that have the same hash share one limiter.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use dujiang_api::rate_limit::{Rate, RateLimiter};
+use dujiang_api::net::rate_limit::{Rate, RateLimiter};
 use dujiang_routing::CompiledTable;
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::table::Grant;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::canary::{CanarySample, TrackSample};
+use dujiang_api::application::canary::{CanarySample, TrackSample};
 use dujiang_routing::CompiledTable;
 use dujiang_routing::counts::LATENCY_BOUNDS;
 use dujiang_service::lock;

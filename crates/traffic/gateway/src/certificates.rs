@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use dujiang_api::tls_certificate::GatewayCertificate;
+use dujiang_api::traffic::tls_certificate::GatewayCertificate;
 use dujiang_pki::{PublicAcceptor, ServerCertificate};
 use dujiang_routing::{CompiledTable, RoutingTable};
 use dujiang_service::lock;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
-use dujiang_api::platform::RouteLimits;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_routing::affinity::AffinityKey;
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::dns::DnsTable;
+use dujiang_api::net::dns::DnsTable;
 use dujiang_api::protocol::GatewayReportRequest;
-use dujiang_api::report::GatewayReport;
-use dujiang_api::tls_certificate::GatewayCertificate;
+use dujiang_api::protocol::report::GatewayReport;
+use dujiang_api::traffic::tls_certificate::GatewayCertificate;
 use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, Mode, RoutingTable};
 use dujiang_service::{control_servers, lock};

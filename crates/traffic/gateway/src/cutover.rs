@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::report::CutoverStats;
+use dujiang_api::protocol::report::CutoverStats;
 use dujiang_types::Epoch;
 use jiff::Timestamp;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use dujiang_api::traffic_policy::ANONYMOUS;
+use dujiang_api::traffic::policy::ANONYMOUS;
 use dujiang_routing::boundary::LenientPath;
 use dujiang_routing::policy::{Outcome, Rejection};
 use dujiang_types::{Code, Problem};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::rate_limit::Rate;
+use dujiang_api::net::rate_limit::Rate;
 
 /// The longest time that the gateway holds a request for an unavailable unit before responding with `unit.unavailable`:
 /// twice a typical failover, and below common client timeouts.

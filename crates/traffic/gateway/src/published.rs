@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::member_set::PublishedPort;
+use dujiang_api::application::member_set::PublishedPort;
 use dujiang_members::{Destination, MemberClient, tune};
 use dujiang_pki::Identity;
 use dujiang_routing::CompiledTable;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_api::platform::SessionAffinity;
+use dujiang_api::application::route::SessionAffinity;
 use dujiang_routing::affinity::{AFFINITY_NAME, AffinityKey};
 use dujiang_routing::decision::CompiledApplication;
 use dujiang_types::Code;

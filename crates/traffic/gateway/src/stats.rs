@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::report::RequestTotals;
+use dujiang_api::protocol::report::RequestTotals;
 use dujiang_routing::counts::{CallCounts, LATENCY_BOUNDS, latency_bucket};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;

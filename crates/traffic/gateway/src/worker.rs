@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use dujiang_api::rate_limit::RateLimiter;
-use dujiang_api::traffic_policy::ANONYMOUS;
+use dujiang_api::net::rate_limit::RateLimiter;
+use dujiang_api::traffic::policy::ANONYMOUS;
 use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
 use dujiang_routing::affinity::AffinityKey;

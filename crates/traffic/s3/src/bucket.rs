@@ -7,9 +7,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
-use dujiang_api::bucket::{BucketPhase, BucketUsage};
-use dujiang_api::object_store::OBJECT_BYTES_MIN;
-use dujiang_api::replicated_volume::MARKER_FILE;
+use dujiang_api::storage::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::storage::object_store::OBJECT_BYTES_MIN;
+use dujiang_api::storage::replicated_volume::MARKER_FILE;
 use dujiang_assignment::{BucketReport, VolumeState};
 use dujiang_service::lock;
 use dujiang_service::s3::xml;

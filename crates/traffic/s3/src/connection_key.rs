@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use axum::http::HeaderMap;
-use dujiang_api::object_store::SECRET_KEY_HEADER;
+use dujiang_api::storage::object_store::SECRET_KEY_HEADER;
 use dujiang_pki::TlsListener;
 use dujiang_service::http::{Handshake, Listener};
 use dujiang_types::Secret;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use dujiang_api::bucket::BucketPhase;
+use dujiang_api::storage::bucket::BucketPhase;
 use dujiang_assignment::StorageReport;
 use dujiang_service::files::{self, MODE_SECRET};
 use dujiang_service::lock;

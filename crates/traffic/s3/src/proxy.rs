@@ -8,7 +8,7 @@ use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH, ROOM_PATH};
+use dujiang_api::storage::object_store::{LIVENESS_PATH, READINESS_PATH, ROOM_PATH};
 use dujiang_assignment::{AssignedBucket, bucket_name};
 use dujiang_pki::{Peer, Role};
 use dujiang_service::lock;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode, header};
-use dujiang_api::object_store::{READINESS_PATH, SECRET_KEY_HEADER};
+use dujiang_api::storage::object_store::{READINESS_PATH, SECRET_KEY_HEADER};
 use dujiang_assignment::StorageAssignment;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{CertificateReloader, StorageKey, http_client};

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::object_store::{READINESS_PATH, SECRET_KEY_HEADER};
+use dujiang_api::storage::object_store::{READINESS_PATH, SECRET_KEY_HEADER};
 use dujiang_pki::{AllowedPeers, Connector, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional_with_sizes};
 use tokio::net::{TcpListener, TcpStream};

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
-use dujiang_api::object_store::{OBJECT_BYTES_MIN, ROOM_PATH};
+use dujiang_api::storage::object_store::{OBJECT_BYTES_MIN, ROOM_PATH};
 use dujiang_service::sandbox::Network;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::{ENOSPC, O_TRUNC};

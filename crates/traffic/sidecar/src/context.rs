@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::http::HeaderValue;
 use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
-use dujiang_api::cache::CacheRoute;
+use dujiang_api::storage::cache::CacheRoute;
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
 use dujiang_routing::direct::{DirectRouter, SidecarRoutes};
 use dujiang_routing::discovery::Callees;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::bindings::Ports;
-use dujiang_api::instances::InstanceTemplate;
 use dujiang_service::sandbox::{DUMMY_ADDRESS, Network};
 use nix::unistd::geteuid;
 use tokio::task::JoinSet;

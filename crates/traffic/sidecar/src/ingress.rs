@@ -12,7 +12,7 @@ use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, Version, h
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
 use dujiang_routing::discovery::{HEADER_INTERFACES, HEADER_PROTOCOL, PROTOCOL_LOOKUP, discloses};

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use dujiang_api::variables::{Invocation, Variables};
+use dujiang_api::config::variables::{Invocation, Variables};
 use dujiang_launcher::{CommandKind, Order, Outcome, SOCKET, Start};
 use serde_json::{Value, json};
 use tokio::io::{

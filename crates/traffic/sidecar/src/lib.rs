@@ -46,10 +46,10 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::application::instances::{InstanceTemplate, search_path};
+use dujiang_api::application::process::ProcessType;
 use dujiang_api::bindings::{POD_SETTINGS_DIR, Ports};
-use dujiang_api::instances::{InstanceTemplate, search_path};
-use dujiang_api::process::ProcessType;
-use dujiang_api::variables::Invocation;
+use dujiang_api::config::variables::Invocation;
 use dujiang_pki::{Identity, TlsListener};
 use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;

@@ -6,10 +6,10 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::member_set::binding_variables;
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::member_set::binding_variables;
-use dujiang_api::variables::{Invocation, SettingValues, Variables, expand};
+use dujiang_api::config::variables::{Invocation, SettingValues, Variables, expand};
 use dujiang_service::process::OutputRelay;
 use dujiang_service::{files, proc, sandbox};
 use dujiang_types::scope::name_of;

@@ -4,8 +4,8 @@ use std::os::unix::fs::{chown, symlink};
 use std::path::Path;
 use std::{env, fs, io};
 
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::replicated_volume::MOUNT_PATH;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::storage::replicated_volume::MOUNT_PATH;
 use dujiang_service::files;
 use dujiang_service::sandbox::{APP_DIR, Budget, Limits, Mount, Sandbox, Spec, read_policy};
 use dujiang_service::trash::Trash;

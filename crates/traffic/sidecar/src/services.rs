@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::member_set::ServiceBinding;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::member_set::ServiceBinding;
 use dujiang_members::{Destination, MemberClient, tune};
 use dujiang_service::sandbox::Network;
 use tokio::task::JoinSet;

@@ -1,6 +1,6 @@
 //! The model application's requests, and what migrations and transfers do to its data.
 
-use dujiang_api::migration::Migration;
+use dujiang_api::unit::migration::Migration;
 use dujiang_client::tasks::TaskError;
 use dujiang_database::schema::checksum;
 use dujiang_types::{Slot, UnitId};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::cache::{CacheReport, EpochMarker};
+use dujiang_api::storage::cache::{CacheReport, EpochMarker};
 use dujiang_assignment::Assignment;
 use dujiang_types::{AppId, HostId};
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::application::Application;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::platform::Application;
-use dujiang_api::readiness::{PreflightRequest, PreflightStatus};
 use dujiang_api::service::{BackupService, ReplaceMember, RestoreService, Service};
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::readiness::{PreflightRequest, PreflightStatus};
 use dujiang_client::Client;
 use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
 use dujiang_database::operation::{BackupDatabase, CancelSession, DeleteCopy, RestoreDatabase};

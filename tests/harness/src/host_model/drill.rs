@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::command::{CommandOutput, CommandRequest};
+use dujiang_api::operation::command::{CommandOutput, CommandRequest};
 use dujiang_client::tasks::TaskHandle;
 use serde_json::{Value, json};
 use tokio::time::sleep;

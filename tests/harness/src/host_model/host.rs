@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::command::CommandOutput;
-use dujiang_api::instances::FIRST_WORKER;
+use dujiang_api::application::instances::FIRST_WORKER;
+use dujiang_api::application::singleton::{LeaseAction, LeaseRequest};
+use dujiang_api::operation::command::CommandOutput;
+use dujiang_api::protocol::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
-use dujiang_api::readiness::Findings;
-use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
-use dujiang_api::rpo::HostStats;
-use dujiang_api::singleton::{LeaseAction, LeaseRequest};
+use dujiang_api::unit::readiness::Findings;
+use dujiang_api::unit::rpo::HostStats;
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
 };

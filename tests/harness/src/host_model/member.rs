@@ -1,11 +1,11 @@
 //! The members of a fake clustered engine, which can commit while the hosts of a majority are up.
 
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::instances::InstanceSet;
-use dujiang_api::member_set::{
+use dujiang_api::application::instances::InstanceSet;
+use dujiang_api::application::member_set::{
     CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberReport, MemberSetStatus,
 };
-use dujiang_api::report::Dependency;
+use dujiang_api::protocol::report::Dependency;
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::Assignment;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::TaskError;

@@ -1,7 +1,7 @@
 //! A model of PostgreSQL under an agent, which is always in the state that the unit's record asks for.
 
-use dujiang_api::health::ReplicaHealth;
-use dujiang_api::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::postgres::health::ReplicaHealth;
+use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_types::{DcId, Epoch, Lsn, Position};
 

@@ -2,8 +2,8 @@
 //!
 //! WAL is archived only on request, so a workflow that does not request archiving loses commits.
 
-use dujiang_api::migration::Migration;
-use dujiang_api::parameters::major_version;
+use dujiang_api::postgres::parameters::major_version;
+use dujiang_api::unit::migration::Migration;
 use dujiang_client::tasks::TaskError;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Peer, PeerRole, Reconciliation};

@@ -7,10 +7,10 @@ use std::mem::take;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use dujiang_api::canary::CanarySample;
-use dujiang_api::dependency::{DataDependency, DependencyKind};
-use dujiang_api::member_set::MemberHealth;
-use dujiang_api::parameters::major_version;
+use dujiang_api::application::canary::CanarySample;
+use dujiang_api::application::member_set::MemberHealth;
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::parameters::major_version;
 use dujiang_api::unit::Unit;
 use dujiang_assignment::Work;
 use dujiang_client::tasks::TaskError;

@@ -1,6 +1,6 @@
 //! The fake host's model application as a workload.
 
-use dujiang_api::parameters::major_version;
+use dujiang_api::postgres::parameters::major_version;
 
 use super::step::{Write, slot};
 use super::workload::{UnitData, Workload};

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::status::Status;
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, RESTORED, Unit, UnitSpec};
 use dujiang_client::{Client, Error, Method};
 use dujiang_database::operation::{

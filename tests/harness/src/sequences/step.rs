@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dujiang_api::migration::Migration;
+use dujiang_api::unit::migration::Migration;
 use dujiang_types::Slot;
 use jiff::Timestamp;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::Kind as _;
 use dujiang_api::operation::Operation;
-use dujiang_api::report::{GatewayReport, ReplicaReport};
+use dujiang_api::protocol::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, Placement, Unit, UnitSpec,
 };

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_unit::Timing;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;

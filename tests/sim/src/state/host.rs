@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::report::ReplicaReport;
+use dujiang_api::datacenter::TimingProfile;
+use dujiang_api::protocol::report::ReplicaReport;
 use dujiang_api::unit::{SyncSet, Unit};
 use dujiang_types::Epoch;
 use dujiang_unit::agent::Action;

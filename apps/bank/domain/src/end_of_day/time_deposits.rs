@@ -395,7 +395,13 @@ impl TimeDeposit<'_> {
         };
         let earning = floored(&deposit, day, posted);
         let interest_minor = earning.accrued(on)?.rounded()?;
-        let tax_minor = withholding_tax(interest_minor, (deposit.opened, on), tax.as_ref(), posted, |day| earning.accrued(day))?;
+        let tax_minor = withholding_tax(
+            interest_minor,
+            (deposit.opened, on),
+            tax.as_ref(),
+            posted,
+            |day| earning.accrued(day),
+        )?;
         let payout = Payout {
             key_day: day,
             on,
@@ -488,7 +494,13 @@ impl TimeDeposit<'_> {
             ) => {
                 let current = current_rate.on(on, posted)?;
                 let earned = floored(&deposit, on, posted).withdraw(minor, on, current)?;
-                let tax_minor = withholding_tax(earned.interest_minor()?, (deposit.opened, on), tax.as_ref(), posted, |day| deposit.earned_before(&earned, day))?;
+                let tax_minor = withholding_tax(
+                    earned.interest_minor()?,
+                    (deposit.opened, on),
+                    tax.as_ref(),
+                    posted,
+                    |day| deposit.earned_before(&earned, day),
+                )?;
                 let mut rest = deposit;
                 rest.principal.minor -= minor;
                 (
@@ -684,5 +696,7 @@ fn withholding_tax(
     posted: &PostedRates,
     earned_before: impl Fn(Date) -> Result<Interest, RuleError>,
 ) -> Result<i64, RuleError> {
-    tax.map_or(Ok(0), |tax| withheld_for_term(interest_minor, span, (tax, posted), earned_before))
+    tax.map_or(Ok(0), |tax| {
+        withheld_for_term(interest_minor, span, (tax, posted), earned_before)
+    })
 }

@@ -294,10 +294,18 @@ impl Accrual {
     }
 
     /// Returns the tax on the period's `interest_minor`, which is settled at the rates of `on`.
-    fn tax(&self, interest_minor: i64, on: Date, resolved: &ResolvedRates<'_>) -> Result<i64, RuleError> {
+    fn tax(
+        &self,
+        interest_minor: i64,
+        on: Date,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<i64, RuleError> {
         let mut earlier = Vec::new();
         for ended in &self.withholding.earlier {
-            earlier.push((ended.rate, price(ended.exact, &ended.minor_days, on, resolved)?));
+            earlier.push((
+                ended.rate,
+                price(ended.exact, &ended.minor_days, on, resolved)?,
+            ));
         }
 
         // A period without a day can still have interest from a legacy system.
@@ -389,21 +397,26 @@ impl Accrual {
 }
 
 /// Adds to `exact` the interest on each tier's `minor_days` at the rates of `on`.
-fn price(exact: Interest, minor_days: &[i128], on: Date, resolved: &ResolvedRates<'_>) -> Result<Interest, RuleError> {
-        if minor_days.is_empty() {
-            return Ok(exact);
-        }
-
-        let (rates, _) = resolved.rates(on)?;
-        if rates.len() != minor_days.len() {
-            return Err(RuleError::TiersChanged);
-        }
-
-        let year = resolved.terms.day_count.year();
-        minor_days
-            .iter()
-            .zip(rates)
-            .try_fold(exact, |sum, (minor_days, rate)| {
-                sum.plus(Interest::earned(*minor_days, *rate, year)?)
-            })
+fn price(
+    exact: Interest,
+    minor_days: &[i128],
+    on: Date,
+    resolved: &ResolvedRates<'_>,
+) -> Result<Interest, RuleError> {
+    if minor_days.is_empty() {
+        return Ok(exact);
     }
+
+    let (rates, _) = resolved.rates(on)?;
+    if rates.len() != minor_days.len() {
+        return Err(RuleError::TiersChanged);
+    }
+
+    let year = resolved.terms.day_count.year();
+    minor_days
+        .iter()
+        .zip(rates)
+        .try_fold(exact, |sum, (minor_days, rate)| {
+            sum.plus(Interest::earned(*minor_days, *rate, year)?)
+        })
+}

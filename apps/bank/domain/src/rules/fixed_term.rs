@@ -119,7 +119,11 @@ impl FixedDeposit {
     }
 
     /// Returns the part of a withdrawal's interest that was earned before `day`.
-    pub(crate) fn earned_before(&self, earned: &InterestBreakdown, day: Date) -> Result<Interest, RuleError> {
+    pub(crate) fn earned_before(
+        &self,
+        earned: &InterestBreakdown,
+        day: Date,
+    ) -> Result<Interest, RuleError> {
         let mut sum = Interest::ZERO;
         for part in &earned.parts {
             let count = match part.reason {
@@ -128,7 +132,11 @@ impl FixedDeposit {
             };
             let days = count.days(part.from, day.clamp(part.from, part.to))?;
             let minor_days = i128::from(part.minor) * i128::from(days);
-            sum = sum.plus(Interest::earned(minor_days, part.rate, DayCount::Act360.year())?)?;
+            sum = sum.plus(Interest::earned(
+                minor_days,
+                part.rate,
+                DayCount::Act360.year(),
+            )?)?;
         }
 
         Ok(sum)

@@ -62,7 +62,11 @@ pub(crate) fn withheld(
     for (rate, earned) in earlier.iter().chain([&(last, Interest::from_minor(total))]) {
         let earned = earned.rounded()?.clamp(taxed, total);
         // A percentage is equivalent to one year of interest.
-        tax = tax.plus(Interest::earned(i128::from(earned - taxed) * 360, *rate, 360)?)?;
+        tax = tax.plus(Interest::earned(
+            i128::from(earned - taxed) * 360,
+            *rate,
+            360,
+        )?)?;
         taxed = earned;
     }
 

@@ -49,7 +49,9 @@ impl RateSource {
     /// day. Days before the first publication have no rate.
     pub fn rates_between(&self, from: Date, to: Date, posted: &PostedRates) -> Vec<(Date, Rate)> {
         let history = self.posted_name().and_then(|name| posted.named(name));
-        let changes = history.into_iter().flat_map(|history| history.changes(from, to));
+        let changes = history
+            .into_iter()
+            .flat_map(|history| history.changes(from, to));
 
         std::iter::once(from)
             .chain(changes)

@@ -220,7 +220,8 @@ impl Access {
 
     /// The caller's customer number; `None` for an officer or a channel.
     pub(super) fn calling_customer(&self) -> Option<&str> {
-        (self.principal.kind() == PrincipalType::Customer).then(|| self.principal.claims().sub.as_str())
+        (self.principal.kind() == PrincipalType::Customer)
+            .then(|| self.principal.claims().sub.as_str())
     }
 
     /// Reads the name of the holder of any open account in this unit, whoever owns the account. The caller may show the

@@ -51,9 +51,18 @@ pub(super) async fn get_payee(
 ) -> Result<Json<ConfirmedPayee>, Rejection> {
     let account = input::routed_account(&access, &account)?;
     if let Some(customer) = access.calling_customer()
-        && !state.payee_lookups.lock().unwrap_or_else(PoisonError::into_inner).admit(customer, (&account.to_string(), query.name.as_deref()), Instant::now())
+        && !state
+            .payee_lookups
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .admit(
+                customer,
+                (&account.to_string(), query.name.as_deref()),
+                Instant::now(),
+            )
     {
-        let detail = format!("a customer can look up {LOOKUPS_MAX} payees in an hour; try again later");
+        let detail =
+            format!("a customer can look up {LOOKUPS_MAX} payees in an hour; try again later");
         // Not 429, which tells the gateway that the unit is overloaded.
         return Err(Rejection::new(Code::Forbidden, detail));
     }

@@ -18,8 +18,16 @@ pub(super) struct PayeeLookups {
 
 impl PayeeLookups {
     /// Counts a lookup, and returns false if it exceeds the limit. A repeated lookup reveals nothing new, and is free.
-    pub(super) fn admit(&mut self, customer: &str, lookup: (&str, Option<&str>), now: Instant) -> bool {
-        if self.since.is_none_or(|since| now.duration_since(since) >= PERIOD) {
+    pub(super) fn admit(
+        &mut self,
+        customer: &str,
+        lookup: (&str, Option<&str>),
+        now: Instant,
+    ) -> bool {
+        if self
+            .since
+            .is_none_or(|since| now.duration_since(since) >= PERIOD)
+        {
             self.since = Some(now);
             self.by_customer = HashMap::new();
         }

@@ -102,7 +102,8 @@ impl ArchiveFile {
         let files = unit.unit().files();
         let repaired = files.repair(&self.stored).await;
         if matches!(repaired, Ok(true)) {
-            unit.write(&Query(SUSPECT_ALL, &[&self.month, &self.number])).await?;
+            unit.write(&Query(SUSPECT_ALL, &[&self.month, &self.number]))
+                .await?;
         }
 
         let result = match repaired {

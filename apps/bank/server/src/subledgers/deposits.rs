@@ -339,7 +339,11 @@ fn has_unfloored_interest(
 /// Completes a state that version 0.1 or 0.2 has stored, which lacks the tax rates of its period. Returns false if the
 /// account's tax rate has ever changed. Those versions taxed a whole period at its last rate, so the interest must then be
 /// recomputed from the opening day, which also corrects the tax of settled periods.
-fn resume_withholding(account: &mut DepositAccount, day: Date, catalog: &Catalog) -> Result<bool, Failure> {
+fn resume_withholding(
+    account: &mut DepositAccount,
+    day: Date,
+    catalog: &Catalog,
+) -> Result<bool, Failure> {
     let is_stale = |state: &DepositState| account.taxed_until != Some(state.accrual.until());
     if !account.state.as_ref().is_some_and(is_stale) {
         return Ok(true);
@@ -600,7 +604,8 @@ fn state(
 
     let mut accrual = Accrual::from_parts(parts, currency);
     if let Some(json) = row.try_get("withholding")? {
-        accrual.set_withholding(serde_json::from_str(json).map_err(|error| internal_error(&error))?);
+        accrual
+            .set_withholding(serde_json::from_str(json).map_err(|error| internal_error(&error))?);
     }
 
     Ok(Some(DepositState {
@@ -662,7 +667,8 @@ impl Columns {
 
         let withholding = Some(state.accrual.withholding()).filter(|tax| !tax.is_untaxed());
         let json = withholding.map(serde_json::to_string).transpose();
-        self.withholding.push(json.map_err(|error| internal_error(&error))?);
+        self.withholding
+            .push(json.map_err(|error| internal_error(&error))?);
 
         Ok(())
     }

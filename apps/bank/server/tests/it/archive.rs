@@ -396,16 +396,24 @@ async fn lost_repository_is_noticed_and_filled_again() {
     let close = "INSERT INTO closed_days (day, last_entry) SELECT day + later, newest_entry() FROM business_day, unnest(ARRAY[0, 400]) AS later";
     admin.batch_execute(close).await.unwrap();
     let has = async |sql: &str| (!admin.query(sql, &[]).await.unwrap().is_empty()).then_some(());
-    wait_for("the files", || has("SELECT FROM archive_months WHERE state = 'written'")).await;
+    wait_for("the files", || {
+        has("SELECT FROM archive_months WHERE state = 'written'")
+    })
+    .await;
 
     let names: Vec<_> = files.lock().unwrap().keys().cloned().collect();
     assert_eq!(names.len(), 2);
-    files.lock().unwrap().extend(names.iter().map(|name| (format!("lost/{name}"), Vec::new())));
+    files.lock().unwrap().extend(
+        names
+            .iter()
+            .map(|name| (format!("lost/{name}"), Vec::new())),
+    );
 
     // A minute has passed, so one file is checked, which makes the other file due.
     let age = "UPDATE archive_files SET checked_at = checked_at - interval '1 minute'";
     admin.batch_execute(age).await.unwrap();
-    let repaired = "SELECT FROM archive_files JOIN archive_months ON month = archive_months.last_day
+    let repaired =
+        "SELECT FROM archive_files JOIN archive_months ON month = archive_months.last_day
         HAVING bool_and(checked_at BETWEEN copy_lost_at AND copy_lost_at + interval '59 seconds')";
     wait_for("the repair", || has(repaired)).await;
     assert_eq!(files.lock().unwrap().len(), 2);
@@ -416,7 +424,10 @@ async fn lost_repository_is_noticed_and_filled_again() {
     admin.batch_execute(suspect).await.unwrap();
     let months = world.get(&format!("/v1/accounts/{account}/archive")).await;
     assert_eq!(months.body[0]["suspect_files"], 2, "{months:?}");
-    assert_eq!(world.get("/v1/reports/archive").await.text("status"), "failed");
+    assert_eq!(
+        world.get("/v1/reports/archive").await.text("status"),
+        "failed"
+    );
 }
 
 #[tokio::test]
@@ -442,13 +453,19 @@ async fn refuses_to_restore_half_of_a_split_to_before_a_deletion() {
 
     // The units know both refusals while they serve.
     let refusal = world.precheck(1, 0, time).await.unwrap();
-    assert!(refusal.ends_with("restore all units of that split"), "{refusal}");
+    assert!(
+        refusal.ends_with("restore all units of that split"),
+        "{refusal}"
+    );
     assert_eq!(world.precheck(1, 0, time + 1.hour()).await, None);
     assert_eq!(world.precheck(1, 1, time).await, None);
 
     let deleted = "UPDATE archive_months SET deleted_postings = 1";
     admin.batch_execute(deleted).await.unwrap();
-    let refusal = world.precheck(1, 1, "2025-02-01T00:00:00Z".parse().unwrap()).await.unwrap();
+    let refusal = world
+        .precheck(1, 1, "2025-02-01T00:00:00Z".parse().unwrap())
+        .await
+        .unwrap();
     assert!(refusal.contains("has archived its postings"), "{refusal}");
 
     let refused = world.try_restore(&[0], time, Replaced::Kept).await;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use axum::Router;
-use dujiang_api::migration::{Migration, SQL_BYTES_MAX};
+use dujiang_api::unit::migration::{Migration, SQL_BYTES_MAX};
 use dujiang_database::schema::{SchemaDrift, SchemaState, checksum};
 use dujiang_sdk::testing::DATABASE;
 use dujiang_sdk::{Application, Failure, Message, MessageOutcome, Transaction, Unit};

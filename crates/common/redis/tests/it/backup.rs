@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use dujiang_api::cache::REPLICATED;
+use dujiang_api::storage::cache::REPLICATED;
 use dujiang_redis::{Error, Scratch, executable};
 use tempfile::TempDir;
 

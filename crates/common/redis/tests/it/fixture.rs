@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::cache::{CacheRoute, CacheStatus, READY};
-use dujiang_api::workload::KeyspaceEvents;
+use dujiang_api::application::features::KeyspaceEvents;
+use dujiang_api::storage::cache::{CacheRoute, CacheStatus, READY};
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer};
 use dujiang_pki::ApplicationKey;
 use dujiang_pki::testing::TestCa;

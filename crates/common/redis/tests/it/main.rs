@@ -8,7 +8,7 @@ mod fixture;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dujiang_api::cache::REPLICATED;
+use dujiang_api::storage::cache::REPLICATED;
 use dujiang_redis::executable;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

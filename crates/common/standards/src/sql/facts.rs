@@ -1,6 +1,6 @@
 //! The input of the standards for migrations.
 
-use dujiang_api::migration::{Migration, SQL_BYTES_MAX};
+use dujiang_api::unit::migration::{Migration, SQL_BYTES_MAX};
 use dujiang_service::isolated;
 use serde::Serialize;
 use serde_json::Value;

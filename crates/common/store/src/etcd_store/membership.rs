@@ -3,7 +3,7 @@
 //! etcd refuses a change that would endanger its quorum, and an addition until all members have been connected for five
 //! seconds. Callers therefore list the members again and retry.
 
-use dujiang_api::member::EtcdMember;
+use dujiang_api::host::etcd_member::EtcdMember;
 use etcd_client::{ClusterClient, MemberAddOptions};
 
 use super::call::{Retry, call};

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Mutex;
 
 use dujiang_access::limits::{LOGIN_FAILURES, REQUESTS};
-use dujiang_api::rate_limit::{RateLimiter, since_epoch};
+use dujiang_api::net::rate_limit::{RateLimiter, since_epoch};
 use dujiang_service::lock;
 use jiff::{SignedDuration, Timestamp};
 

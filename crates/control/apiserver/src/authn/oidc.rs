@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dujiang_api::config::OidcConfig;
+use dujiang_api::settings::OidcConfig;
 use dujiang_pki::{Identity, external_http_client};
 use dujiang_service::{files, lock, text_file};
 use jsonwebtoken::jwk::JwkSet;

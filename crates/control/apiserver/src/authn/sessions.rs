@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, header};
 use cookie::{Cookie, SameSite};
 use data_encoding::HEXLOWER;
 use dujiang_access::{Grant, duty};
-use dujiang_api::security::SecuritySettings;
+use dujiang_api::settings::security::SecuritySettings;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::codec::{self, Stored};

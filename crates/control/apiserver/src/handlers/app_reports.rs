@@ -14,7 +14,8 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
+use dujiang_api::application::route::ANY_HOST;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_control_core::application_tokens;
 use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_control_core::proxy::CONNECT_TIMEOUT;
@@ -231,7 +232,7 @@ async fn fetch(
     // Without the application's own hostname, the gateway would pass the request to the application that has the shared hostnames.
     let spec = &application.spec;
     let hostname = spec.hostnames.iter().find(|name| *name != ANY_HOST);
-    if spec.hostnames.is_empty() && !spec.sdk {
+    if !spec.has_hostname() {
         let detail =
             "the application has no hostname at which to read its reports; set spec.hostnames";
         return Err(ApiError::new(Code::UnitUnavailable, detail));

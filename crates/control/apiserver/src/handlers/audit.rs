@@ -3,7 +3,7 @@
 use axum::extract::{Extension, Query, State};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::visibility::Visibility;
 use serde::Deserialize;

@@ -122,7 +122,9 @@ pub(super) async fn keyring(
         if cache
             .applications
             .get(&unit.spec.application)
-            .is_some_and(|application| !application.spec.sdk && application.runs_on(&host))
+            .is_some_and(|application| {
+                application.spec.workload().has_bindings() && application.runs_on(&host)
+            })
         {
             keys.passwords
                 .entry(name.clone())

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use dujiang_api::controller::ControllerView;
+use dujiang_api::status::controller::ControllerView;
 use dujiang_control_core::controller::Statistics;
 
 use crate::state::App;

@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use dujiang_api::Kind as _;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::Dependents;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::deletion::DependencyGraph;
 use dujiang_control_core::error::{ApiError, ApiResult};

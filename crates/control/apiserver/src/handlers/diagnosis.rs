@@ -4,8 +4,8 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use dujiang_api::diagnosis::HostDiagnosis;
 use dujiang_api::host::HostSpec;
+use dujiang_api::status::diagnosis::HostDiagnosis;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::proxy::{self, AgentError};
 use dujiang_types::Code;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_access::{Action, Grant, Policies};
-use dujiang_api::discovery::Discovery;
+use dujiang_api::resource::discovery::Discovery;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::scopes::RequestScope;

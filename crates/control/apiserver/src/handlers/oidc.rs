@@ -10,7 +10,7 @@ use axum::response::Response;
 use dujiang_access::api::Session;
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::{Action, member};
-use dujiang_api::config::OidcConfig;
+use dujiang_api::settings::OidcConfig;
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::body::Json;
 use dujiang_control_core::codec::{self, Stored};

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 use data_encoding::BASE64;
 use dujiang_api::Kind as _;
-use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::{REVOKED_HOST_KEYS, ROOT_KEYS_KEY, Record, transaction};
 use dujiang_control_core::codec::{self, Stored};

@@ -1,7 +1,7 @@
 //! Admits new operations and applies four-eyes approvals. This is the only approval path of the server.
 
-use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_api::resource::diff::Diff;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::approval::{self, APPROVAL_TTL};

@@ -1,7 +1,7 @@
 //! Decides who may change the security fields of the settings and of tenants, and when such a change is possible.
 
 use dujiang_access::{Role, duty};
-use dujiang_api::config::{Settings, SettingsSpec};
+use dujiang_api::settings::{Settings, SettingsSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};

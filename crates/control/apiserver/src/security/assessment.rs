@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::diagnosis::{ENCRYPTION, Finding, HostDiagnosis, Outcome};
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::security::AssessSecurity;
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::settings::security::AssessSecurity;
+use dujiang_api::status::diagnosis::{ENCRYPTION, Finding, HostDiagnosis, Outcome};
 use dujiang_control_core::accounts::persons;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

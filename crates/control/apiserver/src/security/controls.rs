@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_access::{Role, duty};
-use dujiang_api::config::Settings;
-use dujiang_api::diagnosis::{Check, Finding, Outcome};
-use dujiang_api::security::{ProfileLimits, SecurityProfile, SecuritySettings};
+use dujiang_api::settings::Settings;
+use dujiang_api::settings::security::{ProfileLimits, SecurityProfile, SecuritySettings};
+use dujiang_api::status::diagnosis::{Check, Finding, Outcome};
 use dujiang_types::validation::join;
 use jiff::{SignedDuration, Timestamp};
 

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_access::audit::AuthMethod;
-use dujiang_api::config::SettingsSpec;
 use dujiang_api::operation::UserChange;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_control_core::accounts::users::{self, User};
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

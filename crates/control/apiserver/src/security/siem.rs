@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use dujiang_access::audit::{Entry, Head};
 use dujiang_access::cef;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::security::SiemSettings;
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::settings::security::SiemSettings;
 use dujiang_control_core::audit::HEAD_KEY;
 use dujiang_control_core::codec;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};

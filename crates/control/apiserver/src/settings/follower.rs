@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use dujiang_api::config::{AppliedSettings, ConsoleSettings, OidcConfig, Settings, SettingsSpec};
+use dujiang_api::settings::{AppliedSettings, ConsoleSettings, OidcConfig, Settings, SettingsSpec};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_pki::ServerCertificate;

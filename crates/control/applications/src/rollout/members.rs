@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::ConditionStatus;
+use dujiang_api::application::instances::{ApplicationStatus, DataCenterInstances};
 use dujiang_api::bindings::POD_MEMBER_PORT;
-use dujiang_api::instances::{ApplicationStatus, DataCenterInstances};
 use dujiang_types::DcId;
 use jiff::SignedDuration;
 

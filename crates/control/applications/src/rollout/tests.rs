@@ -1,11 +1,11 @@
 //! Simulates rollouts of instances and of members against scripted hosts.
 
 use dujiang_api::Kind as _;
-use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::member_set::{MemberHealth, MemberReport};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::report::Dependency;
-use dujiang_api::rollout::RolloutSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::canary::CanaryTraffic;
+use dujiang_api::application::member_set::{MemberHealth, MemberReport};
+use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_api::protocol::report::Dependency;
 use jiff::SignedDuration;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! A write under admission, and what follows from it: its approval, its diff and its transaction.
 
-use dujiang_api::diff::{Diff, FieldChange};
+use dujiang_api::resource::diff::{Diff, FieldChange};
 use dujiang_api::{Document, DynKind};
 use dujiang_store::Txn;
 use dujiang_types::Code;

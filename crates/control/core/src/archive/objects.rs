@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dujiang_api::archive::{ARCHIVE_REPOSITORY, Period};
+use dujiang_api::backup::archive::{ARCHIVE_REPOSITORY, Period};
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::{Kind as _, Object};
 use dujiang_backup::{Error, Repository, cipher};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_store::Entry;
 use dujiang_types::Code;
 use dujiang_types::ids::check_name;

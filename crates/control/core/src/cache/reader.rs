@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dujiang_api::config::SettingsSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::status::Restored;
 use dujiang_api::{Document, Kind, Object};
 use dujiang_store::resources;

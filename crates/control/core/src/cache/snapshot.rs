@@ -4,20 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
-use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
-use dujiang_api::cache::DurableCacheSpec;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::datacenter::{DMZ, DataCenter, DataCenterSpec, TimingProfile};
 use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::operation::upgrade::{HostStage, UpgradeProgress};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::{
-    Application, ApplicationSpec, DMZ, DataCenter, DataCenterSpec, TimingProfile,
-};
-use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::status::Restored;
-use dujiang_api::tls_certificate::TlsCertificateSpec;
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::traffic::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::traffic::policy::TrafficPolicySpec;
+use dujiang_api::traffic::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::traffic::tls_certificate::TlsCertificateSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::upgrade::{HostStage, UpgradeProgress};
 use dujiang_api::{Document, Kind, Object, Registry};
 use dujiang_routing::table::BackendRoute;
 use dujiang_store::{Batch, Entry, Event, Listing, resources};

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use dujiang_api::Object;
-use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Drain, Operation, OperationSpec, OperationState, OperationStatus};
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
+use dujiang_api::unit::migration::MigrationSetSpec;
 use dujiang_store::{
     Error, Layered, RedbStore, Result, Store, StoreLayer, Txn, TxnOutcome, resources,
 };

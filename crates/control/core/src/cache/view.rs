@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use dujiang_api::kind::ResourceSource;
+use dujiang_api::resource::kind::ResourceSource;
 use dujiang_api::{Decoded, ResourceSet};
 use dujiang_store::Result;
 

@@ -1,7 +1,7 @@
 //! Fixtures for unit tests: three data centers, one application and one unit.
 
-use dujiang_api::instances::InstancePlacement;
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::InstancePlacement;
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::Unit;
 use dujiang_api::{Kind, Object, Resource};

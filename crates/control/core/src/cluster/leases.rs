@@ -14,8 +14,9 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::application::singleton;
+use dujiang_api::application::singleton::LeaseRequest;
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
-use dujiang_api::singleton::{self, LeaseRequest};
 use dujiang_api::unit::UnitSpec;
 use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
 use futures_util::future::join_all;

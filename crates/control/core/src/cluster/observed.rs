@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::report::GatewayReport;
+use dujiang_api::protocol::report::GatewayReport;
 use dujiang_types::validation::join;
 use dujiang_types::version::COMPONENT;
 use dujiang_types::{DcId, HostId, UnitId};

@@ -1,9 +1,11 @@
 //! Collects the reports about the gateways and instances through which a unit's requests pass.
 
 use dujiang_api::Kind as _;
-use dujiang_api::platform::{Application, ApplicationSpec, KeySource};
+use dujiang_api::application::route::KeySource;
+use dujiang_api::application::workload::Workload;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_types::{HostId, UnitId};
 use dujiang_unit::Timing;
@@ -46,7 +48,7 @@ pub(crate) fn request_path(
     RequestPath {
         hosts: hosts.collect(),
         is_active_active: is_active_active(cache, application),
-        has_sidecars: !application.spec.sdk,
+        holds_statements: application.spec.workload().connector().holds_statements(),
         responses,
         shedding,
         writes,
@@ -118,7 +120,10 @@ fn web_instances<'a>(
 fn is_active_active(cache: &ResourceCache, application: &Application) -> bool {
     let spec = &application.spec;
     let has_local_cache = spec.cache.is_some_and(|cache| !cache.durable);
-    if spec.sdk || has_local_cache || spec.routes.iter().any(|rule| rule.key != KeySource::None) {
+    if spec.workload() == Workload::Sdk
+        || has_local_cache
+        || spec.routes.iter().any(|rule| rule.key != KeySource::None)
+    {
         return false;
     }
 

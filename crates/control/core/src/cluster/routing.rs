@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dujiang_api::Kind as _;
-use dujiang_api::backend::EXTERNAL_SYSTEMS;
+use dujiang_api::application::route::ANY_HOST;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::bindings::{DatabaseRoute, StandbyRoute};
-use dujiang_api::cache::DurableCacheSpec;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::dns::{DnsEndpoint, DnsTable};
+use dujiang_api::datacenter::{DEV_TEST, DataCenterSpec};
 use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
-use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DEV_TEST, DataCenterSpec};
-use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
-use dujiang_api::tls_certificate::TlsCertificateSpec;
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::net::dns::{DnsEndpoint, DnsTable};
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::traffic::backend::EXTERNAL_SYSTEMS;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
+use dujiang_api::traffic::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::traffic::tls_certificate::TlsCertificateSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_pki::covers_hostname;
 use dujiang_routing::table::{
@@ -125,7 +127,11 @@ fn unit_route(cache: &ResourceCache, name: &UnitId) -> Option<UnitRoute> {
 /// database is not open. The route stays while gateways drain, because the requests in flight still need the primary.
 fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
     let status = &unit.status;
-    let has_sidecars = !cache.applications.get(&unit.spec.application)?.spec.sdk;
+    let workload = cache
+        .applications
+        .get(&unit.spec.application)?
+        .spec
+        .workload();
     let placement = status.placement.get(&status.home)?;
     let address = cache
         .hosts
@@ -136,7 +142,7 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
         && !status.is_fenced()
         && status.closed.is_none();
 
-    (has_sidecars && is_open).then(|| DatabaseRoute {
+    (workload.has_bindings() && is_open).then(|| DatabaseRoute {
         dc: status.home.clone(),
         address,
         slots: unit.spec.slots.clone(),
@@ -219,7 +225,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
             .collect(),
         api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
         is_private: !spec.shares_default_host(),
-        has_sidecars: !spec.sdk,
+        connector: spec.workload().connector(),
         is_singleton: spec.singleton && application.is_active(),
         has_local_cache: spec.cache.is_some_and(|cache| !cache.durable),
         is_in_dmz: cache.is_in_dmz(application.scope()),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
 use dujiang_api::host::Host;
-use dujiang_api::report::GatewayReport;
+use dujiang_api::protocol::report::GatewayReport;
 use dujiang_api::{Document, DynKind, Kind, Object, Registry};
 use dujiang_routing::RoutingTable;
 use dujiang_service::{build, lock};

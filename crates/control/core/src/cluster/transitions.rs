@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 

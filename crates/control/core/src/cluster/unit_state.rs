@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::cutover::CutoverStage;
 use dujiang_api::host::HostPhase;
+use dujiang_api::operation::cutover::CutoverStage;
 use dujiang_api::operation::{Move, Operation};
-use dujiang_api::report::{GatewayReport, ReplicaReport};
+use dujiang_api::protocol::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::Unit;
 use dujiang_types::{DcId, Epoch, HostId, UnitId};
 use dujiang_unit::Timing;

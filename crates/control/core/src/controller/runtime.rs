@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::controller::Reconciliation;
+use dujiang_api::status::controller::Reconciliation;
 use dujiang_types::{Code, Revision};
 use tokio::sync::oneshot;
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::controller::{ControllerView, Reconciliation};
+use dujiang_api::status::controller::{ControllerView, Reconciliation};
 use dujiang_service::lock;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{OperationSpec, OperationState};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, DynKind, Kind as _, Registry};
 use dujiang_types::Scope;
 use jiff::{SignedDuration, Timestamp};

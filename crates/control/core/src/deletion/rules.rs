@@ -1,10 +1,10 @@
 //! The admission rules for deleting a resource, for writing while it is deleted, and for restoring it.
 
-use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, DynKind, Kind as _};
 use dujiang_store::{Txn, resources};

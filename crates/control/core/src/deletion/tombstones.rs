@@ -4,10 +4,11 @@
 //! control store. A tenant's usage, invoices and audit entries are found by the tenant's name. A new owner of the name
 //! would inherit all of them.
 
-use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::member_set;
 use dujiang_api::deletion::TombstoneSpec;
-use dujiang_api::member_set;
-use dujiang_api::platform::{ApplicationSpec, Empty};
+use dujiang_api::resource::Empty;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Object};
 use dujiang_store::Txn;

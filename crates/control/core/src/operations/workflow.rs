@@ -48,12 +48,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::diff::Diff;
-use dujiang_api::kind::{collect_schemas, json_schema};
 use dujiang_api::operation::{
     Operation, OperationSpec, OperationState, Params, StepInfo, WorkflowInfo,
 };
-use dujiang_api::rpo::PotentialDataLoss;
+use dujiang_api::resource::diff::Diff;
+use dujiang_api::resource::kind::{collect_schemas, json_schema};
+use dujiang_api::unit::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_store::Txn;
 use dujiang_types::rule::Verdict;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_api::selector::Selector;
+use dujiang_api::resource::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};

@@ -8,12 +8,14 @@
 //!
 //! The final backup of a purged volume or bucket is restored in the same way, and without the databases.
 
-use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::deletion::FinalBackupSpec;
-use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::storage::bucket::{
+    BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid,
+};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::volume_task::{Additions, VolumeAction};
 use dujiang_control_core::Cluster;

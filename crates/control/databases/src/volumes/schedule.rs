@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use dujiang_api::Object;
-use dujiang_api::bucket::{BucketBacked, BucketPhase, BucketSpec};
-use dujiang_api::command::BackupVolume;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::operation::command::BackupVolume;
+use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec};
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};

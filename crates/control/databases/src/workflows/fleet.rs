@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::selector::Selector;
+use dujiang_api::resource::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::approval::{self, Requirement};

@@ -16,9 +16,9 @@
 use std::net::IpAddr;
 
 use dujiang_access::Action;
-use dujiang_api::cutover::RequestHold;
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
+use dujiang_api::operation::cutover::RequestHold;
+use dujiang_api::unit::import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -1,9 +1,9 @@
 //! The `finalize-import` workflow: ends the replication with an import's source, and forgets that source.
 
 use dujiang_access::Action;
-use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::import::DatabaseImportStage;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;

@@ -1,8 +1,8 @@
 //! The `roll-back-import` workflow: closes an imported unit, proves that its source has every row, and unseals the source.
 
 use dujiang_access::Action;
-use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
+use dujiang_api::unit::import::DatabaseImportStage;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -1,9 +1,9 @@
 //! Checks and steps that the import workflows share.
 
 use dujiang_api::Kind as _;
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::unit::{Closure, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::deletion::require_live;

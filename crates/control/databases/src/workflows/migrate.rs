@@ -1,8 +1,8 @@
 //! The `migrate` workflow: applies an application's pending migrations to a unit, each in its own transaction.
 
 use dujiang_access::Action;
-use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

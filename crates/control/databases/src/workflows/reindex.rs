@@ -9,8 +9,8 @@
 //! The application never uses an index that is sorted in the old order.
 
 use dujiang_access::Action;
-use dujiang_api::dependency::DependencyKind;
 use dujiang_api::operation::{Move, Operation, OperationSpec};
+use dujiang_api::postgres::dependency::DependencyKind;
 use dujiang_api::unit::{Closure, Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

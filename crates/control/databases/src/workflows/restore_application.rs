@@ -29,10 +29,10 @@
 //! a second restore, to the time that the step `archive` has logged, would undo this restore.
 
 use dujiang_access::Action;
-use dujiang_api::bucket::BucketSpec;
-use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
-use dujiang_api::replicated_volume::ReplicatedVolumeSpec;
+use dujiang_api::operation::cutover::RequestHold;
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

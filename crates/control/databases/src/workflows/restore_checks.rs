@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::operation::Target;
-use dujiang_api::platform::{Application, ApplicationSpec, DEV_TEST};
-use dujiang_api::publication::SubscriptionSpec;
+use dujiang_api::traffic::publication::SubscriptionSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::audit::also_audit_in;
 use dujiang_control_core::cache::ResourceCache;
@@ -129,7 +130,7 @@ pub(super) async fn source(
         "they belong to different tenants"
     } else if origin_zone != target_zone && target_zone.as_deref() != Some(DEV_TEST) {
         "they are in different zones; use an environment in the same zone, or in the dev/test zone for a masked copy"
-    } else if origin.spec.sdk != target.spec.sdk {
+    } else if origin.spec.workload().connector() != target.spec.workload().connector() {
         "only one of them uses the SDK; deploy the same program"
     } else if reaches_outside(&cluster.unguarded_snapshot(), target.scope()) {
         "the copy could have effects outside its environment; first delete the flow rules and subscriptions that lead out of it"
@@ -235,7 +236,13 @@ fn check_partial(
     others: &BTreeMap<UnitId, Unit>,
 ) -> ApiResult<()> {
     let hooks = application.spec.hooks.as_ref();
-    if application.spec.sdk && hooks.is_none_or(|hooks| hooks.reconcile.is_none()) {
+    if !application
+        .spec
+        .workload()
+        .connector()
+        .has_platform_outbox()
+        && hooks.is_none_or(|hooks| hooks.reconcile.is_none())
+    {
         return Err(rejected(format!(
             "{} declares no hooks.reconcile for the messages between its units; restore all units",
             application.name()

@@ -29,11 +29,11 @@ use std::marker::PhantomData;
 
 use dujiang_access::Action;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::cutover::{CutoverStage, RequestHold};
 use dujiang_api::host::HostSpec;
+use dujiang_api::operation::cutover::{CutoverStage, RequestHold};
 use dujiang_api::operation::{NOTE_EVENT, Operation};
-use dujiang_api::ownership::Ownership;
-use dujiang_api::parameters::major_version;
+use dujiang_api::postgres::parameters::major_version;
+use dujiang_api::unit::ownership::Ownership;
 use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::Cluster;

@@ -1,11 +1,11 @@
 //! Turns the request for an upgrade, a rollback or a split into a transfer of slots between two units.
 
 use dujiang_api::Kind as _;
-use dujiang_api::cutover::RequestHold;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::Params;
-use dujiang_api::ownership::{compress, expand};
-use dujiang_api::parameters::major_version;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::operation::cutover::RequestHold;
+use dujiang_api::postgres::parameters::major_version;
+use dujiang_api::unit::ownership::{compress, expand};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, deletion};

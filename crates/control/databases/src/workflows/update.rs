@@ -12,11 +12,11 @@
 //! of a `reindex-database` operation.
 
 use dujiang_access::Action;
-use dujiang_api::database_extensions::PGAUDIT;
-use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::{Move, Operation, OperationSpec};
-use dujiang_api::parameters;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::extensions::PGAUDIT;
+use dujiang_api::postgres::parameters;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

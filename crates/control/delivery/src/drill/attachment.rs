@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_api::command::RecoveryDrill;
+use dujiang_api::operation::command::RecoveryDrill;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dujiang_api::cache::{DurableCacheSpec, READY, REPLICATED};
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::report::ReplicaState;
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::storage::cache::{DurableCacheSpec, READY, REPLICATED};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

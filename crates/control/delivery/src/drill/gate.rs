@@ -1,6 +1,6 @@
 //! The release gate: a rollout runs its stage's recovery drill, and later stages and standards demand the result.
 
-use dujiang_api::command::RecoveryDrill;
+use dujiang_api::operation::command::RecoveryDrill;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Context, child_operation};

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use dujiang_api::command::{DrillCommands, RecoveryDrill};
-use dujiang_api::platform::Application;
+use dujiang_api::application::Application;
+use dujiang_api::operation::command::{DrillCommands, RecoveryDrill};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_release::drill::validate_commands;
@@ -156,7 +156,7 @@ pub(super) async fn check_allowed(cluster: &Cluster, application: &Application) 
     }
 
     let name = application.name();
-    if application.spec.sdk {
+    if !application.spec.workload().has_bindings() {
         return Err(rejected(format!(
             "{name} is built on the SDK, and has no bindings for other programs"
         )));

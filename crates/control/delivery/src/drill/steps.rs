@@ -1,8 +1,8 @@
 //! What each step of a recovery drill must observe before the drill continues.
 
-use dujiang_api::command::RecoveryDrill;
+use dujiang_api::application::Application;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::Application;
+use dujiang_api::operation::command::RecoveryDrill;
 use dujiang_applications::commands::require_active;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiResult, rejected};

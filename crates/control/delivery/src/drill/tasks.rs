@@ -1,9 +1,9 @@
 //! Starts and observes the host tasks of a recovery drill: the load, the outage and the check.
 
-use dujiang_api::command::CommandOutput;
+use dujiang_api::application::Application;
+use dujiang_api::application::process::ProcessSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::Application;
-use dujiang_api::process::ProcessSpec;
+use dujiang_api::operation::command::CommandOutput;
 use dujiang_applications::commands::Command;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;

@@ -20,7 +20,7 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::command::RecoveryDrill;
+use dujiang_api::operation::command::RecoveryDrill;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_applications::check_command;
 use dujiang_applications::commands::require_active;

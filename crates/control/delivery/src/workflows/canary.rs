@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use axum::http::header;
-use dujiang_api::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
+use dujiang_api::application::Application;
+use dujiang_api::application::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
+use dujiang_api::application::rollout::{Rollout, RolloutSpec};
+use dujiang_api::application::route::ANY_HOST;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{ANY_HOST, Application};
-use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
@@ -219,7 +220,7 @@ pub(super) async fn probe(
     let paths = &records.stage.verify;
     let cache = cluster.unguarded_snapshot();
     if !paths.is_empty() {
-        if spec.hostnames.is_empty() && !spec.sdk {
+        if !spec.has_hostname() {
             return Err(rejected(format!(
                 "{} has no hostname at which to verify it",
                 records.stage.application

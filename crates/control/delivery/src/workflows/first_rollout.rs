@@ -2,7 +2,7 @@
 //! running.
 
 use dujiang_api::Kind as _;
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::Context;
 use dujiang_control_core::{Cluster, admission};
@@ -22,7 +22,7 @@ pub(super) async fn suspend(
 
     application.spec.suspended = true;
     // With the SDK, routes are not part of a release, so the next one would not restore them.
-    if !application.spec.sdk {
+    if application.spec.workload().has_routes_in_release() {
         application.spec.routes.clear();
     }
     application.metadata.generation += 1;

@@ -1,8 +1,8 @@
 //! The step of a rollout that runs the release command, before any instance of the release starts.
 
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::process::RELEASE;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::process::RELEASE;
 use dujiang_applications::commands::Command;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Context;

@@ -18,11 +18,11 @@
 use std::marker::PhantomData;
 
 use dujiang_access::Action;
-use dujiang_api::canary::CanaryTraffic;
+use dujiang_api::application::canary::CanaryTraffic;
+use dujiang_api::application::process::{RELEASE, START_TIMEOUT_S_MAX};
+use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::process::{RELEASE, START_TIMEOUT_S_MAX};
-use dujiang_api::rollout::RolloutSpec;
 use dujiang_applications::commands;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::{Caller, names_service_account};

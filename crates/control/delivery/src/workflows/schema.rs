@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_api::Kind as _;
-use dujiang_api::migration::{MigrationSetSpec, keep_line_ends};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::Phase;
+use dujiang_api::unit::migration::{MigrationSetSpec, keep_line_ends};
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Context, child_operation, wait};
 use dujiang_control_core::{Cluster, admission};

@@ -6,8 +6,8 @@ use dujiang_api::operation::{
     Failover, ForcePromote, Move, Operation, OperationEvent, OperationSpec, OperationState,
     RestartPrimary, SuspendSync,
 };
-use dujiang_api::report::CutoverStats;
-use dujiang_api::security::{AssessSecurity, SecurityProfile};
+use dujiang_api::protocol::report::CutoverStats;
+use dujiang_api::settings::security::{AssessSecurity, SecurityProfile};
 use dujiang_control_core::cluster::transitions::Transition;
 use dujiang_evidence::{
     FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use dujiang_access::Action;
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_api::operation::OperationSpec;
 use dujiang_control_core::caller::{Operator, OperatorCertificate};
 use dujiang_control_core::error::{ApiError, ApiResult};

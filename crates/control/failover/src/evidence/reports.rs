@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_api::operation::OperationSpec;
 use dujiang_control_core::archive::{self, Collection, Description};
 use dujiang_control_core::error::{ApiError, ApiResult};

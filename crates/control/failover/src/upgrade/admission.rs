@@ -1,10 +1,10 @@
 //! Refuses resources that the previous version would ignore, as long as a rollback can return to that version.
 
 use dujiang_api::Kind as _;
-use dujiang_api::change_feed::ChangeFeedSpec;
 use dujiang_api::service::ServiceSpec;
-use dujiang_api::tls_certificate::TlsCertificateSpec;
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
+use dujiang_api::traffic::tls_certificate::TlsCertificateSpec;
+use dujiang_api::unit::change_feed::ChangeFeedSpec;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::error::{ApiResult, rejected};
 

@@ -2,7 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_api::upgrade::FinalizePlatform;
+use dujiang_api::operation::upgrade::FinalizePlatform;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState};
-use dujiang_api::report::ReplicaState;
-use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::upgrade::{
+use dujiang_api::operation::upgrade::{
     HostProgress, HostStage, PENDING_GUARD, RollBackPlatform, UpgradeProgress,
 };
+use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState};
+use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::unit::{Phase, Unit};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::operation::Operation;
-use dujiang_api::upgrade::UpgradePlatform;
+use dujiang_api::operation::upgrade::UpgradePlatform;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use dujiang_access::Action;
+use dujiang_api::application::Application;
+use dujiang_api::operation::upgrade::{RollBackPlatform, UpgradePlatform, UpgradeProgress};
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::platform::Application;
-use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform, UpgradeProgress};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

@@ -19,8 +19,8 @@ use dujiang_api::operation::{
     ForcePromote, Operation, OperationEvent, OperationSpec, OperationState, PARENT_LABEL,
     Params as _, SuspendSync,
 };
-use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::rpo::PotentialDataLoss;
 use dujiang_control_core::operations::{Admission, Lock, child_operation};
 use dujiang_types::UnitId;
 use dujiang_unit::safety::Rule;

@@ -1,8 +1,9 @@
 //! The `drain` and `undrain` workflows: stop and resume directing new clients to a data center.
 
 use dujiang_access::Action;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::datacenter::{DataCenterSpec, Drained};
 use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Drained};
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};

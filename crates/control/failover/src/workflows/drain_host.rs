@@ -6,10 +6,10 @@
 //! takes seconds, and also works for a data center's only host. Each unit lacks one standby while the host is off.
 
 use dujiang_access::Action;
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
-use dujiang_api::platform::DEV_TEST;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -1,9 +1,9 @@
 //! Admission and approval policy of the `drill` workflow. `dujiang-drill` runs its steps and submits its evidence.
 
 use dujiang_access::Action;
-use dujiang_api::drill::{Drill, DrillTarget};
+use dujiang_api::datacenter::{DataCenter, DataCenterSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{DataCenter, DataCenterSpec};
+use dujiang_api::operation::drill::{Drill, DrillTarget};
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

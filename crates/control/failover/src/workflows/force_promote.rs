@@ -14,7 +14,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{ForcePromote, Operation, OperationSpec, OperationState, Params as _};
-use dujiang_api::rpo::ReplicationLag;
+use dujiang_api::unit::rpo::ReplicationLag;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

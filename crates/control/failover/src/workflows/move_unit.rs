@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::drill::Drill;
+use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_assignment::{TaskState, Work};

@@ -1,8 +1,8 @@
 //! The `request-rebuild` workflow: stores a rebuild request in the unit's status, where the standby's agent finds it.
 
 use dujiang_access::Action;
-use dujiang_api::health::RebuildRequest;
 use dujiang_api::operation::{Operation, RequestRebuild};
+use dujiang_api::postgres::health::RebuildRequest;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;

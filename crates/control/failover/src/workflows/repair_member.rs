@@ -2,7 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_api::operation::{Operation, RepairMember};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::caller::Caller;

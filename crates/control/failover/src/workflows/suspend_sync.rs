@@ -2,7 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{ForcePromote, Operation, OperationState, Params as _, SuspendSync};
-use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
+use dujiang_api::unit::rpo::{PotentialDataLoss, ReplicationLag};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

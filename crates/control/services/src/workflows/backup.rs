@@ -1,10 +1,10 @@
 //! The `backup-service` workflow: backs up a service, tests the restore, and then removes the expired backups.
 
 use dujiang_access::Action;
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::member_set::DataScript;
+use dujiang_api::application::member_set::DataScript;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::{BackupService, Service};
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;

@@ -2,11 +2,13 @@
 //! and the host of the durable cache's primary runs the tasks.
 
 use dujiang_access::Action;
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::cache::{BackupCache, Cache, CacheReport, DurableCacheSpec, RestoreCache};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::storage::bucket::FileBackup;
+use dujiang_api::storage::cache::{
+    BackupCache, Cache, CacheReport, DurableCacheSpec, RestoreCache,
+};
 use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::member_task::{MemberAction, MemberTask};
 use dujiang_control_core::Cluster;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use dujiang_access::Action;
-use dujiang_api::member_set::DataScript;
+use dujiang_api::application::member_set::DataScript;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::service::ImportService;
 use dujiang_assignment::member_task::MemberAction;

@@ -6,7 +6,7 @@
 //! volumes, and a process that still runs on an old volume is refused by its peers and by applications.
 
 use dujiang_access::Action;
-use dujiang_api::member_set::MemberRecovery;
+use dujiang_api::application::member_set::MemberRecovery;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::{RecoverMembers, ServiceClassSpec, ServiceSpec};
 use dujiang_control_core::Cluster;

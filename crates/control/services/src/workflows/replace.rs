@@ -1,8 +1,8 @@
 //! The `replace-member` workflow: gives one member an empty volume, and waits until the member has copied the data.
 
 use dujiang_access::Action;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::ReplaceMember;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

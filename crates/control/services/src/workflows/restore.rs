@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use dujiang_access::Action;
 use dujiang_api::Object;
-use dujiang_api::bucket::FileBackup;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::member_set::DataScript;
 use dujiang_api::deletion::FinalBackupSpec;
-use dujiang_api::member_set::DataScript;
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::service::{RestoreService, Service};
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -1,10 +1,10 @@
 //! Runs one of a member's data scripts for an operation, on the host of a member that can commit.
 
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::member_set::DataScript;
+use dujiang_api::application::member_set::DataScript;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::service::{Service, ServiceSpec};
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;

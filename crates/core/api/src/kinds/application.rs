@@ -8,18 +8,17 @@ use dujiang_types::validation::{join, suggestion};
 use dujiang_types::{FieldErrors, ObjectMeta, ScopeLevel};
 use jiff::Timestamp;
 
-use crate::dns::DnsSpec;
-use crate::host::HostSpec;
-use crate::instances::{
+use crate::application::instances::{
     ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
 };
-use crate::platform::{
-    ANY_HOST, Application, ApplicationSpec, DataCenterSpec, KeyForm, KeySource, RouteRule,
-    SessionAffinity,
-};
-use crate::publication::{ApiSpec, check_hostname};
+use crate::application::route::{ANY_HOST, KeyForm, KeySource, RouteRule, SessionAffinity};
+use crate::application::{Application, ApplicationSpec};
+use crate::datacenter::DataCenterSpec;
+use crate::host::HostSpec;
+use crate::net::dns::DnsSpec;
 use crate::service::ServiceSpec;
 use crate::telemetry::{PLATFORM_PROCESSES, Slo};
+use crate::traffic::publication::{ApiSpec, check_hostname};
 use crate::unit::UnitSpec;
 use crate::{AccessClass, Kind, Reference, ResourceSet};
 
@@ -122,12 +121,8 @@ impl Kind for ApplicationSpec {
             1..=128,
         );
         validate_command(spec, errors);
+        super::workload::validate(spec, old.map(|old| &old.spec), errors);
         validate_sidecar_fields(spec, errors);
-        errors.require(
-            old.is_none_or(|old| old.spec.sdk == spec.sdk),
-            "spec.sdk",
-            "cannot change",
-        );
 
         validate_resources(spec, others, errors);
         validate_cache(spec, old, errors);
@@ -240,9 +235,9 @@ pub(super) fn validate_name(metadata: &ObjectMeta, errors: &mut FieldErrors) {
 fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     super::processes::validate(spec, errors);
     errors.require(
-        !crate::relay::lacks_choice(&spec.command, &spec.args, &spec.env),
+        !crate::application::relay::lacks_choice(&spec.command, &spec.args, &spec.env),
         "spec.env",
-        crate::relay::CHOICE_MISSING,
+        crate::application::relay::CHOICE_MISSING,
     );
 
     let mut words = spec
@@ -273,29 +268,6 @@ fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
 }
 
 fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
-    for (field, is_set) in [
-        ("spec.files", !spec.files.is_empty()),
-        ("spec.probe", spec.probe.is_some()),
-        ("spec.metrics", spec.metrics.is_some()),
-        ("spec.services", !spec.services.is_empty()),
-        ("spec.cache", spec.cache.is_some()),
-        (
-            "spec.routes.key",
-            spec.routes.iter().any(|route| route.key == KeySource::Home),
-        ),
-        ("spec.bucket", spec.bucket.is_some()),
-        ("spec.jobs", !spec.jobs.is_empty()),
-        ("spec.processes", !spec.processes.is_empty()),
-        ("spec.grace_period_s", spec.grace_period_s.is_some()),
-        ("spec.autoscale", spec.autoscale.is_some()),
-    ] {
-        errors.require(
-            !(spec.sdk && is_set),
-            field,
-            "does not apply to an application on the SDK",
-        );
-    }
-
     errors.require(
         spec.bucket.is_none_or(|bucket| bucket.quota_mib > 0),
         "spec.bucket.quota_mib",
@@ -422,7 +394,7 @@ fn validate_database(
     let options = &new.spec.database_options;
     options.validate("spec.database_options", errors);
     errors.require(
-        options.standby.is_none() || !new.spec.sdk,
+        options.standby.is_none() || new.spec.workload().connector().reads_standbys(),
         "spec.database_options.standby",
         "needs a sidecar, which an application on the SDK does not have",
     );

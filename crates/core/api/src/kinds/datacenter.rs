@@ -6,11 +6,13 @@ use dujiang_types::validation::{check_url, join};
 use dujiang_types::{DcId, FieldErrors};
 use jiff::Timestamp;
 
+use crate::application::ApplicationSpec;
+use crate::datacenter::{DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
 use crate::host::{Host, HostSpec};
-use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
 use crate::telemetry::TelemetrySpec;
+use crate::telemetry::alerting;
 use crate::unit::UnitSpec;
-use crate::{AccessClass, AuthzAttributes, Kind, ResourceSet, alerting};
+use crate::{AccessClass, AuthzAttributes, Kind, ResourceSet};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
 /// The lowest port of a DMZ gateway, which runs without privileges.

@@ -7,8 +7,8 @@ use dujiang_types::error::{Code, Problem};
 use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
+use crate::datacenter::DataCenterSpec;
 use crate::host::{Host, HostPhase, HostSpec, HostStatus};
-use crate::platform::DataCenterSpec;
 use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet};
 
 /// The largest `capacity.databases` of a host. The limit bounds the size of an agent's report, and is below the number

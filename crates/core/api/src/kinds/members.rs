@@ -6,8 +6,8 @@ use dujiang_types::FieldErrors;
 use dujiang_types::ids::check_name;
 use dujiang_types::scope::is_name;
 
-use crate::member_set::MemberSetSpec;
-use crate::platform::{Application, ApplicationSpec};
+use crate::application::Application;
+use crate::application::member_set::MemberSetSpec;
 
 /// The smallest volume of a member, in MiB.
 const VOLUME_MIB_MIN: u64 = 32;
@@ -96,7 +96,6 @@ pub(super) fn validate(new: &Application, old: Option<&Application>, errors: &mu
     let Some(members) = &spec.members else { return };
 
     validate_member_set("spec.members", members, errors);
-    validate_exclusions(spec, errors);
     errors.require(
         matches!(spec.data_centers.len(), 1 | 3),
         "spec.data_centers",
@@ -127,7 +126,7 @@ fn validate_uses(application: &Application, errors: &mut FieldErrors) {
     let uses = &application.spec.uses;
     errors.length("spec.uses", uses.len(), 0..=USES_MAX);
     errors.require(
-        uses.is_empty() || !application.spec.sdk,
+        uses.is_empty() || application.spec.workload().has_bindings(),
         "spec.uses",
         "does not apply to an application on the SDK",
     );
@@ -141,43 +140,14 @@ fn validate_uses(application: &Application, errors: &mut FieldErrors) {
     }
 }
 
-/// Refuses the features that assume interchangeable instances.
-fn validate_exclusions(spec: &ApplicationSpec, errors: &mut FieldErrors) {
-    errors.require(
-        !spec.command.is_empty(),
-        "spec.command",
-        "members need a command",
-    );
-
-    for (field, is_set) in [
-        ("spec.sdk", spec.sdk),
-        ("spec.singleton", spec.singleton),
-        ("spec.volume", spec.volume.is_some()),
-        ("spec.database", spec.database),
-        ("spec.cache", spec.cache.is_some()),
-        ("spec.instances", spec.instances != 1),
-        ("spec.hosts_per_data_center", spec.hosts_wanted() != 1),
-        ("spec.autoscale", spec.autoscale.is_some()),
-        ("spec.processes", !spec.processes.is_empty()),
-        ("spec.routes", !spec.routes.is_empty()),
-        ("spec.jobs", !spec.jobs.is_empty()),
-        ("spec.probe", spec.probe.is_some()),
-        ("spec.metrics", spec.metrics.is_some()),
-    ] {
-        errors.require(
-            !is_set,
-            field,
-            "does not apply to an application with members",
-        );
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::instances::ApplicationStatus;
+    use crate::application::ApplicationSpec;
+    use crate::application::instances::ApplicationStatus;
+    use crate::kinds::workload;
 
     fn members(volume_mib: u32) -> Value {
         json!({"volume_mib": volume_mib, "ports": {"client": {"port": 4222}}, "scripts": {"status": ["true"]}})
@@ -212,7 +182,9 @@ mod tests {
             ),
         ] {
             let mut errors = FieldErrors::default();
-            validate(&application(&changes), Some(&old), &mut errors);
+            let new = application(&changes);
+            workload::validate(&new.spec, Some(&old.spec), &mut errors);
+            validate(&new, Some(&old), &mut errors);
 
             let fields: Vec<&str> = errors.0.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(fields, Vec::from_iter(refused), "{changes}");

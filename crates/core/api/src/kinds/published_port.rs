@@ -3,8 +3,9 @@
 use dujiang_types::FieldErrors;
 
 use crate::ResourceSet;
+use crate::application::{Application, ApplicationSpec};
+use crate::datacenter::DataCenterSpec;
 use crate::host::HostSpec;
-use crate::platform::{Application, ApplicationSpec, DataCenterSpec};
 use crate::unit::UnitSpec;
 
 /// The most published ports of one tenant, so that one tenant cannot take the whole range.
@@ -121,7 +122,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::instances::ApplicationStatus;
+    use crate::application::instances::ApplicationStatus;
 
     fn application(tenant: &str, name: &str, ports: &Value) -> Application {
         let spec = json!({"command": "x", "instances": 1, "routes": [], "data_centers": ["a"],

@@ -8,12 +8,14 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::application::validate_name;
+use super::config::validate_time_zone;
 use super::members::validate_member_set;
-use super::settings::validate_time_zone;
-use crate::platform::{ApplicationSpec, DataCenterSpec, Empty};
-use crate::process::START_TIMEOUT_S_MAX;
+use crate::application::ApplicationSpec;
+use crate::application::process::START_TIMEOUT_S_MAX;
+use crate::datacenter::DataCenterSpec;
+use crate::resource::Empty;
 use crate::service::{Service, ServiceClassSpec, ServiceSpec, ServiceStatus};
-use crate::{AccessClass, Kind, Object, Reference, ResourceSet, settings};
+use crate::{AccessClass, Kind, Object, Reference, ResourceSet, config};
 
 /// The size limit of a class's files as JSON. The files must fit into the template of an application.
 const FILES_BYTES_MAX: usize = 112 << 10;
@@ -83,7 +85,7 @@ impl Kind for ServiceClassSpec {
         );
 
         let defaults = ServiceSpec::default().effective_parameters(spec);
-        settings::validate("spec.parameters", &defaults, errors);
+        config::validate("spec.parameters", &defaults, errors);
     }
 }
 
@@ -122,7 +124,7 @@ impl Kind for ServiceSpec {
     ) {
         let spec = &new.spec;
         validate_name(&new.metadata, errors);
-        settings::validate("spec.parameters", &spec.parameters, errors);
+        config::validate("spec.parameters", &spec.parameters, errors);
         validate_time_zone(spec.time_zone.as_deref(), errors);
         errors.require(
             matches!(spec.data_centers.len(), 0 | 1 | 3),

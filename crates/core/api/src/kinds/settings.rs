@@ -7,7 +7,7 @@ use dujiang_types::error::{Code, Problem};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::config::{Settings, SettingsSpec, SettingsStatus, validate_path};
+use crate::settings::{Settings, SettingsSpec, SettingsStatus, validate_path};
 use crate::{AccessClass, Kind, ResourceSet};
 
 /// The allowed lifetimes of certificates, in seconds. The minimum leaves time for a renewal. The maximum is short,

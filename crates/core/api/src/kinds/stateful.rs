@@ -1,8 +1,8 @@
-//! Validation of an application's singletons, volume and shared directory.
+//! Validation of an application's volume and shared directory.
 
 use dujiang_types::FieldErrors;
 
-use crate::platform::{Application, ApplicationSpec, KeySource};
+use crate::application::{Application, ApplicationSpec};
 
 /// The smallest quota of a volume, in MiB.
 const VOLUME_MIB_MIN: u64 = 32;
@@ -20,36 +20,6 @@ pub(super) fn validate(
         "spec.bucket.mount",
         "a Pod cannot mount its bucket; use the S3 API, or remove `image`",
     );
-
-    if !spec.template().needs_lease() {
-        return;
-    }
-
-    errors.require(
-        !spec.sdk,
-        "spec",
-        "singletons and volumes need a process behind a sidecar; remove `sdk`",
-    );
-    errors.require(
-        !spec.singleton
-            || !spec.command.is_empty() && spec.instances == 1 && spec.autoscale.is_none(),
-        "spec.singleton",
-        "needs a web process with `instances: 1` and without `autoscale`",
-    );
-
-    // Both of these features send requests to the host of the database's primary, which may have no instance.
-    if spec.singleton {
-        errors.require(
-            spec.routes.iter().all(|route| route.key == KeySource::None),
-            "spec.routes",
-            "a route cannot have a `key` if the application is a singleton",
-        );
-        errors.require(
-            spec.cache.is_none_or(|cache| cache.durable),
-            "spec.cache",
-            "a singleton needs `durable: true`",
-        );
-    }
 
     let Some(volume) = spec.volume else { return };
     errors.require(
@@ -80,6 +50,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::kinds::workload;
 
     #[test]
     fn refuses_what_could_run_or_write_twice() {
@@ -117,7 +88,9 @@ mod tests {
                 .extend(fields.as_object().unwrap().clone());
 
             let mut errors = FieldErrors::default();
-            validate(&serde_json::from_value(spec).unwrap(), None, &mut errors);
+            let spec = serde_json::from_value(spec).unwrap();
+            workload::validate(&spec, None, &mut errors);
+            validate(&spec, None, &mut errors);
             assert_eq!(errors.0.is_empty(), is_valid, "{fields}");
         }
     }

@@ -8,15 +8,17 @@ use dujiang_types::validation::{join, suggestion};
 use dujiang_types::{DcId, Epoch, FieldError, FieldErrors, Scope, ScopeLevel, Slot, SlotRange};
 use jiff::Timestamp;
 
+use crate::application::ApplicationSpec;
 use crate::backup::BackupRepositorySpec;
+use crate::datacenter::{DataCenterSpec, TimingProfile};
 use crate::host::HostSpec;
-use crate::kind::qualify;
-use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
+use crate::postgres::parameters;
+use crate::resource::kind::qualify;
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, MEMORY_MIB_MAX, MEMORY_MIB_MIN, Phase,
     SyncSet, Unit, UnitSpec, UnitStatus,
 };
-use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet, parameters};
+use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet};
 
 /// The maximum number of replicas of a unit. Each replica costs the primary a WAL sender and a base backup.
 const REPLICAS_MAX: usize = 8;

@@ -1,6 +1,6 @@
 //! Runs the decisions against a model of three servers, whose data is a list of writes.
 
-use dujiang_api::cache::EpochMarker;
+use dujiang_api::storage::cache::EpochMarker;
 use proptest::prelude::*;
 
 use super::*;

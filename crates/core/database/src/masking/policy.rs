@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::platform::{ApplicationSpec, Empty};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::resource::Empty;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::{FieldErrors, ScopeLevel};
 use jiff::Timestamp;

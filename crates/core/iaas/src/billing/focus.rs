@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::{Kind as _, Object};
 use dujiang_types::scope::name_of;
 use jiff::Timestamp;

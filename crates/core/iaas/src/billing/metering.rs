@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use dujiang_api::Kind as _;
 use dujiang_api::Object;
-use dujiang_api::bucket::{BucketBacked, BucketPhase};
-use dujiang_api::cache::DurableCacheSpec;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::storage::bucket::{BucketBacked, BucketPhase};
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_types::{Scope, ScopeLevel};
 use jiff::Timestamp;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::database_extensions::validate_allowed;
-use dujiang_api::kind::Harmless;
-use dujiang_api::platform::Empty;
+use dujiang_api::postgres::extensions::validate_allowed;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::Harmless;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::FieldErrors;
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! Backups of machines and volumes in the repository, and their schedules.
 
-use dujiang_api::kind::{Harmless, qualify};
+use dujiang_api::resource::kind::{Harmless, qualify};
 use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
 use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::{SignedDuration, Timestamp};

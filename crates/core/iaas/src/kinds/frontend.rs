@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::kind::qualify;
+use dujiang_api::resource::kind::qualify;
 use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
 use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dujiang_api::kind::qualify;
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
+use dujiang_api::resource::kind::qualify;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::{Code, FieldError, FieldErrors, Problem, Scope, ScopeLevel};
 use jiff::Timestamp;

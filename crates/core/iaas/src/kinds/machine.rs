@@ -1,6 +1,6 @@
 //! Machines: system containers and virtual machines.
 
-use dujiang_api::kind::{Harmless, qualify};
+use dujiang_api::resource::kind::{Harmless, qualify};
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::kind::{Harmless, qualify};
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::resource::kind::{Harmless, qualify};
+use dujiang_api::traffic::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::{AccessClass, AuthzAttributes, Condition, Kind, Object, ResourceSet};
 use dujiang_types::{DcId, FieldError, FieldErrors, Scope, ScopeLevel};
 use ipnet::Ipv4Net;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use dujiang_api::platform::{DataCenterSpec, Network};
+use dujiang_api::datacenter::DataCenterSpec;
+use dujiang_api::net::cidr::Network;
 use dujiang_api::{AccessClass, AuthzAttributes, Condition, Kind, Object, Reference, ResourceSet};
 use dujiang_types::validation::check_url;
 use dujiang_types::{DcId, FieldErrors};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::config::OidcConfig;
-use dujiang_api::kind::Harmless;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::resource::kind::Harmless;
+use dujiang_api::settings::OidcConfig;
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::scope::SEGMENT_LEN_MAX;
 use dujiang_types::{FieldErrors, Scope, ScopeLevel};

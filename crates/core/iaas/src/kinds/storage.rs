@@ -1,6 +1,6 @@
 //! Volumes, and snapshots of machines and volumes.
 
-use dujiang_api::kind::{Harmless, qualify};
+use dujiang_api::resource::kind::{Harmless, qualify};
 use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;

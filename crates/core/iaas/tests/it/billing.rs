@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Resource;
-use dujiang_api::platform::Empty;
+use dujiang_api::resource::Empty;
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{BillingClock, Interval, Metering, ScanTime};

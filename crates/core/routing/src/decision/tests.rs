@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::platform::KeyForm;
+use dujiang_api::application::route::KeyForm;
 use dujiang_types::{SlotRange, slot_of};
 use proptest::prelude::*;
 
@@ -74,7 +74,7 @@ fn table() -> RoutingTable {
         data_centers: [].into(),
         dns: None,
         drained: [].into(),
-        proxies: dujiang_api::proxies::TrustedProxies::default(),
+        proxies: dujiang_api::net::proxies::TrustedProxies::default(),
         is_incomplete: false,
         restarting: None,
         revoked: [].into(),

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dujiang_api::traffic_policy::CircuitBreakerSpec;
+use dujiang_api::traffic::policy::CircuitBreakerSpec;
 
 /// The requests that have ended within one second.
 #[derive(Debug)]

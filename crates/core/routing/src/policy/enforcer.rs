@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_api::rate_limit::{Rate, RateLimiter};
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::net::rate_limit::{Rate, RateLimiter};
+use dujiang_api::traffic::policy::TrafficPolicySpec;
 use dujiang_types::UnitId;
 
 use super::breaker::Breaker;

@@ -17,8 +17,8 @@
 //! 10:00:00.3 all gateways report that they hold the unit and have nothing in flight, so the primary is sealed. Had a
 //! request still been running after 10:00:02.0 (profile `fast`), the move would have been aborted.
 
-use dujiang_api::cutover::CutoverStage;
 use dujiang_api::operation::OperationState;
+use dujiang_api::operation::cutover::CutoverStage;
 use dujiang_api::unit::Phase;
 use dujiang_types::UnitId;
 
@@ -73,7 +73,7 @@ pub(super) fn drain(view: &View, memory: &ControllerState) -> Option<Decision> {
 /// * The home cannot serve, so the remaining requests would never finish.
 fn may_seal_undrained(view: &View) -> bool {
     let is_move = matches!(view.unit.status.phase, Phase::Holding { .. });
-    is_move && (view.context.path.has_sidecars || must_leave_home(view))
+    is_move && (view.context.path.holds_statements || must_leave_home(view))
 }
 
 fn seal(view: &View, reason: String) -> Decision {

@@ -13,8 +13,8 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::status::verdict::{Fault, Health, NextStep, Part, Remedy, Verdict};
 use dujiang_api::unit::RECONCILED;
-use dujiang_api::verdict::{Fault, Health, NextStep, Part, Remedy, Verdict};
 use dujiang_types::{DcId, HostId, RegionId};
 
 use super::recovery::{Recovery, next_recovery};

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::mem::swap;
 
-use dujiang_api::ownership::{Exchange, ReplicationLink};
+use dujiang_api::unit::ownership::{Exchange, ReplicationLink};
 use dujiang_api::unit::{Claim, Phase, Placement, Unit};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;

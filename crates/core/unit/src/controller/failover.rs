@@ -29,9 +29,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::OperationState;
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
+use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
 use dujiang_types::rule::Verdict;
 use dujiang_types::{DcId, OperationId, Position, Revision};

@@ -17,7 +17,7 @@
 //! 10:00:00.3, and at 10:00:00.8 the slots 4096 to 8191 pass to unit-2. Had the workflow stalled, the controller would
 //! have cancelled the handover after 10:00:06, and unit-1 would have kept all its slots.
 
-use dujiang_api::ownership::{Handover, Ownership, ReplicationLink, compress, expand};
+use dujiang_api::unit::ownership::{Handover, Ownership, ReplicationLink, compress, expand};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
 use dujiang_types::{SlotRange, UnitId};
 use jiff::{SignedDuration, Timestamp};

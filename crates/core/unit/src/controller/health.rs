@@ -1,8 +1,8 @@
 //! The effect of damage and replay lag on moves, elections and rebuild requests.
 
-use dujiang_api::dependency::{DataDependency, DependencyKind};
-use dujiang_api::health::{RebuildRequest, ReplayMode};
-use dujiang_api::report::{DataState, ReplicaReport};
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::health::{RebuildRequest, ReplayMode};
+use dujiang_api::protocol::report::{DataState, ReplicaReport};
 use dujiang_api::unit::Phase;
 use dujiang_types::DcId;
 

@@ -4,7 +4,7 @@
 //! standby holds every commit, an election must promote it. The same transition then closes the unit, so that no request
 //! uses an index in the wrong order. The workflow `reindex-database` repairs the indexes and reopens the unit.
 
-use dujiang_api::dependency::DataDependency;
+use dujiang_api::postgres::dependency::DataDependency;
 use dujiang_api::unit::{Closure, UnitStatus};
 use dujiang_types::DcId;
 

@@ -11,7 +11,7 @@
 //! under epoch 8. If the shutdown and the proof take longer than `seal_ms_max`, an election replaces the move.
 
 use dujiang_api::operation::{Move, OperationEvent, OperationState};
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::unit::{Phase, UnitStatus};
 use dujiang_types::{DcId, OperationId};
 

@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::OperationState;
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::report::{DataState, ReplicaState};
+use dujiang_api::protocol::report::{DataState, ReplicaState};
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 use dujiang_types::DcId;
 use dujiang_types::rule::Verdict;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::report::{DataState, ReplicaState};
+use dujiang_api::protocol::report::{DataState, ReplicaState};
 use dujiang_api::unit::Phase;
 use dujiang_types::{DcId, HostId};
 

@@ -2,8 +2,8 @@
 //! does not restart. The move starts only after the fault has lasted long enough; the module `verdict` has an example.
 
 use dujiang_api::operation::{Move, OperationSpec, OperationState};
+use dujiang_api::status::verdict::{Fault, Health, Part};
 use dujiang_api::unit::{Phase, UnitStatus};
-use dujiang_api::verdict::{Fault, Health, Part};
 use dujiang_types::{DcId, UnitId};
 
 use super::change::{Decision, change};

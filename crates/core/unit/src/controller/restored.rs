@@ -18,9 +18,9 @@
 //! report.
 
 use dujiang_api::Kind as _;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::OperationState;
-use dujiang_api::platform::TimingProfile;
-use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
+use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, SyncSet, UnitSpec, UnitStatus};
 use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::unit::{Claim, SyncSet};
 use dujiang_types::DcId;
 

@@ -7,7 +7,7 @@
 //! For example, the override is reported in chengdu-1 at 10:00, and a failover promotes chengdu-2 at 10:05. The unit's
 //! record then says that commits from 10:00 to 10:05 may be missing.
 
-use dujiang_api::report::ReplicaState;
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::unit::{Phase, UnitStatus, UnverifiedInterval};
 use dujiang_types::DcId;
 

@@ -13,11 +13,11 @@
 //! For example, the gateway in chengdu-1 hangs at 10:00:00, and is killed at 10:00:05. Its successor cannot start. At 10:00:13
 //! the unit moves to chengdu-2, and the verdict is healthy again.
 
-use dujiang_api::database_import::DatabaseImportStage;
-use dujiang_api::health::Stall;
-use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::postgres::health::Stall;
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
+use dujiang_api::status::verdict::{Fault, Health, NextStep, Part, Remedy, Verdict};
+use dujiang_api::unit::import::DatabaseImportStage;
 use dujiang_api::unit::{Closure, Phase};
-use dujiang_api::verdict::{Fault, Health, NextStep, Part, Remedy, Verdict};
 use dujiang_types::DcId;
 
 use super::failover::proven_candidate;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Kind as _;
-use dujiang_api::health::ReplicaHealth;
+use dujiang_api::postgres::health::ReplicaHealth;
 use dujiang_api::protocol::PromiseRequest;
-use dujiang_api::report::{DataState, ReplicaState};
+use dujiang_api::protocol::report::{DataState, ReplicaState};
 use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit,
     UnitSpec, UnitStatus,

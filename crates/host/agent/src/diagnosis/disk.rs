@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dujiang_api::diagnosis::{Check, Finding};
+use dujiang_api::status::diagnosis::{Check, Finding};
 use dujiang_unit::safety::required_disk_bytes;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use uuid::Uuid;
@@ -117,7 +117,7 @@ fn assess(mut flushes: Vec<Duration>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::diagnosis::{Check, ENCRYPTION, Finding, HostDiagnosis};
+use dujiang_api::status::diagnosis::{Check, ENCRYPTION, Finding, HostDiagnosis};
 use dujiang_pki::{Bundle, recovery_key_file};
 use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
@@ -215,7 +215,7 @@ fn check_certificates(bundles: &[PathBuf], now: SystemTime) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
     use dujiang_pki::testing::TestCa;
 
     use super::*;

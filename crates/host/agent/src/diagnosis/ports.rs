@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dujiang_api::diagnosis::{Check, Finding};
 use dujiang_api::host::HostSpec;
+use dujiang_api::status::diagnosis::{Check, Finding};
 use dujiang_assignment::Assignment;
 use dujiang_types::validation::join;
 use futures_util::future::join_all;
@@ -159,7 +159,7 @@ async fn connect(address: SocketAddr) -> Result<(), ErrorKind> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;

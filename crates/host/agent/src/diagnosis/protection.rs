@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-use dujiang_api::diagnosis::{Check, ENCRYPTION, Finding};
+use dujiang_api::status::diagnosis::{Check, ENCRYPTION, Finding};
 use dujiang_service::sm_tls;
 use dujiang_types::validation::join;
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use dujiang_api::diagnosis::{CLOCK_REMEDY, Check, Finding};
-use dujiang_api::parameters::major_version;
+use dujiang_api::postgres::parameters::major_version;
+use dujiang_api::status::diagnosis::{CLOCK_REMEDY, Check, Finding};
 use dujiang_postgres::backup::pgbackrest_program;
 use dujiang_postgres::{Installation, PostgresError};
 use dujiang_service::files;
@@ -216,7 +216,7 @@ async fn output(program: &str, args: &[&str]) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
-use dujiang_api::change_feed::{FeedBinding, FeedReport};
+use dujiang_api::unit::change_feed::{FeedBinding, FeedReport};
 use dujiang_postgres::{FeedKeeper, PostgresError};
 use dujiang_service::lock;
 use dujiang_types::Epoch;

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
+use dujiang_api::unit::import::{DatabaseImport, DatabaseImportStage};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::ImportCommand;
 use dujiang_database::replication::{LinkStatus, ReplicationState};

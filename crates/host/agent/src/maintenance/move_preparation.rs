@@ -52,8 +52,9 @@ impl Maintenance {
             .hosts
             .get(&HostId::from(&self.replica.settings().member))?;
 
-        // A sidecar's sessions belong to its clients, and a Pod gets the units file too late.
-        let has_pool = application.spec.sdk && application.spec.image.is_none();
+        // A Pod gets the units file too late.
+        let has_pool = application.spec.workload().connector().owns_sessions()
+            && application.spec.image.is_none();
         let is_in_use = !unit.spec.slots.is_empty() && unit.status.closed.is_none();
         (has_pool && is_in_use).then(|| serving_addresses(application, host).len())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_types::Epoch;
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ impl Maintenance {
             && !unit.spec.slots.is_empty();
         let has_objects = !options.extensions.is_empty()
             || !options.roles.is_empty()
-            || self.replica.settings().has_sidecars;
+            || self.replica.settings().connector.has_platform_outbox();
         (may_change && has_objects).then(|| (unit.status.epoch, options.clone()))
     }
 

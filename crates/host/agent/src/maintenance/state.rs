@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::change_feed::FeedReport;
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::change_feed::FeedReport;
 use dujiang_database::command::Command;
 use dujiang_database::fence::FenceState;
 use dujiang_database::replication::{LinkStatus, ReplicationReport};

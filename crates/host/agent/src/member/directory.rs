@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dujiang_api::member::Resumption;
+use dujiang_api::host::etcd_member::Resumption;
 use dujiang_service::files;
 use dujiang_types::Revision;
 use jiff::Timestamp;

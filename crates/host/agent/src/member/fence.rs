@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 
 use super::directory::MemberRecord;
 

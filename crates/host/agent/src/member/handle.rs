@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;

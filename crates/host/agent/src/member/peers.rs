@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_pki::{AllowedPeers, Identity, Role};
 use futures_util::future::join_all;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use std::{env, io};
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::member::EtcdMember;
-use dujiang_api::platform::STORE_BYTES_MAX;
+use dujiang_api::host::etcd_member::EtcdMember;
+use dujiang_api::resource::STORE_BYTES_MAX;
 use dujiang_pki::{AllowedPeers, EtcdFiles, Role};
 use dujiang_service::files;
 use dujiang_service::process::{self, Priority, Process, ProcessSupervisor, Spec};

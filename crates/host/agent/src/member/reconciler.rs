@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::member::{EtcdMember, MemberReport, MemberState, Resumption};
+use dujiang_api::host::etcd_member::{EtcdMember, MemberReport, MemberState, Resumption};
 use dujiang_pki::{Identity, Role};
 use dujiang_service::clock::boottime_ms;
 use dujiang_types::Revision;

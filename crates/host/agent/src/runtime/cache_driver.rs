@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::cache::CacheReport;
+use dujiang_api::storage::cache::CacheReport;
 use dujiang_pki::ApplicationKey;
 use dujiang_redis::{Directive, Error, Server};
 use dujiang_service::clock::boottime_ms;

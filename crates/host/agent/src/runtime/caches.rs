@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
+use dujiang_api::application::Application;
+use dujiang_api::application::features::CacheSpec;
 use dujiang_api::bindings::cache_generation;
-use dujiang_api::cache::READY;
-use dujiang_api::platform::Application;
-use dujiang_api::report::InstanceReport;
-use dujiang_api::workload::CacheSpec;
+use dujiang_api::protocol::report::InstanceReport;
+use dujiang_api::storage::cache::READY;
 use dujiang_pki::{ApplicationKey, Bundle, Identity};
 use dujiang_redis::{DATA_DIR, IDENTITY_FILE, VolatileCache, durable_config, executable};
 use dujiang_service::files::{self, MODE_PUBLIC};

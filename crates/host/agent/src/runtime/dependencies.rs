@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::report::{Dependency, InstanceReport};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_types::{AppId, Epoch, UnitId};
 
 use crate::cache::ResourceCache;
@@ -31,7 +31,7 @@ pub(super) fn pending_binding(
     has_password: impl Fn(&UnitId) -> bool,
 ) -> Option<Dependency> {
     // The SDK connects to each unit when it arrives.
-    if spec.sdk {
+    if !spec.workload().has_bindings() {
         return None;
     }
     if !services.is_gateway_ready {

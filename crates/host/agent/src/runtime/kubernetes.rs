@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dujiang_api::process::ProcessType;
-use dujiang_api::report::{Dependency, InstanceReport};
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::{CommandPod, DesiredState, KubernetesRuntime, SingletonProcess, Workload};
 use dujiang_types::isolation::Isolation;
 use tokio::sync::watch;

@@ -14,7 +14,7 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
 use dujiang_kubernetes::Workload;
 
 pub(crate) use self::cache_driver::DriverContext;

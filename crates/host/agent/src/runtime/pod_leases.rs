@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::application::singleton::LEASE_MS;
 use dujiang_api::bindings::POD_MEMBER_PORT;
-use dujiang_api::singleton::LEASE_MS;
 use dujiang_kubernetes::{SingletonPod, SingletonProcess};
 use dujiang_members::{LeaseClaim, LeaseGrant, Server, read_message, write_message};
 use dujiang_pki::{AllowedPeers, Connector, Identity, Role};

@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::BINDINGS_FILE;
-use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::process::ProcessType;
-use dujiang_api::replicated_volume::MOUNT_PROCESS;
-use dujiang_api::report::{Dependency, InstanceReport};
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
+use dujiang_api::storage::replicated_volume::MOUNT_PROCESS;
 use dujiang_kubernetes::Workload;
 use dujiang_service::process::{Priority, Record, Spec};
 use dujiang_service::sandbox::{Budget, read_policy};
@@ -596,7 +597,7 @@ fn sidecar(
         .map(|release| release.dir(dir).join(&template.command))
         .filter(|path| path.is_file());
     let command = packaged.unwrap_or_else(|| options.resolve_program(&template.command));
-    let (args, env) = if workload.application.spec.sdk {
+    let (args, env) = if workload.application.spec.workload().connector() == Connector::Sdk {
         sandboxed::sdk_instance(workload, &command, dir, address, uid)
     } else {
         let args = vec![

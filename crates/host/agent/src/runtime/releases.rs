@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::instances::ReleaseRef;
+use dujiang_api::application::instances::ReleaseRef;
 use dujiang_artifact::{flush, link_layer, read_metadata, unpack};
 use dujiang_client::Client;
 use dujiang_service::{files, lock};

@@ -65,19 +65,17 @@ pub(super) fn write_files(
     uid: u32,
 ) -> io::Result<()> {
     let application = &workload.application;
-    let units = application
-        .spec
-        .sdk
-        .then(|| units_of(view.units, application.id()));
+    let connects_itself = application.spec.workload().holds_credentials();
+    let units = connects_itself.then(|| units_of(view.units, application.id()));
     let replicas = units.iter().flat_map(|file| &file.units);
     let mut repositories = view.resources.repositories.values();
-    let keeps_files = application.spec.sdk
+    let keeps_files = connects_itself
         && repositories.any(|repository| repository.spec.keeps_files_of(application.id()));
     let policy = SandboxPolicy {
         is_required: is_required(view),
         egress: application.status.flows.egress.clone(),
         database_clients: application.status.flows.database_clients.clone(),
-        mesh: application.spec.sdk.then(|| view.host.mesh_address()),
+        mesh: connects_itself.then(|| view.host.mesh_address()),
         files: keeps_files.then(|| view.host.socket(view.units.files_port)),
         databases: replicas
             .map(|replica| view.host.socket(replica.port))
@@ -92,7 +90,7 @@ pub(super) fn write_files(
     )?;
 
     for name in [IDENTITY_FILE, KEYRING_FILE] {
-        if !application.spec.sdk {
+        if !connects_itself {
             files::remove_file(&dir.join(name))?;
         } else if let Some(content) = workload.credentials.get(name) {
             update_private_file(

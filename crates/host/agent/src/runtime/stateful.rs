@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_api::bucket::{BucketBacked as _, BucketPhase};
-use dujiang_api::replicated_volume::MOUNT_PROCESS;
-use dujiang_api::report::{Dependency, InstanceReport};
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
+use dujiang_api::storage::bucket::{BucketBacked as _, BucketPhase};
+use dujiang_api::storage::replicated_volume::MOUNT_PROCESS;
 use dujiang_kubernetes::Workload;
 use dujiang_service::lease_file::LeaseFile;
 use dujiang_service::process::{Priority, Record, Spec};

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dujiang_api::application::Application;
+use dujiang_api::application::instances::{
+    DataCenterInstances, InstancePlacement, InstanceTemplate,
+};
+use dujiang_api::application::member_set::CLUSTER_SECRET;
+use dujiang_api::application::process::{ProcessType, WEB};
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
-use dujiang_api::documents::{DOCUMENTS_FILE, Documents};
+use dujiang_api::config::documents::{DOCUMENTS_FILE, Documents};
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTemplate};
-use dujiang_api::member_set::CLUSTER_SECRET;
-use dujiang_api::platform::{Application, DataCenterSpec};
-use dujiang_api::process::{ProcessType, WEB};
-use dujiang_api::report::Dependency;
+use dujiang_api::protocol::report::Dependency;
 use dujiang_assignment::{StorageAssignment, Work};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, ApplicationKeys, Bundle, Keyring};
@@ -168,7 +171,7 @@ impl HostView<'_> {
                 (SECRETS_FILE, json_file(secrets)),
             ]);
             // The file exists even without documents, because adding a file to a Pod would restart the Pod.
-            if !application.spec.sdk {
+            if application.spec.workload().has_bindings() {
                 settings.insert(DOCUMENTS_FILE, json_file(documents));
             }
 
@@ -296,7 +299,7 @@ impl HostView<'_> {
             .keyring?
             .export_application(name, units.map(|(unit, _)| unit));
 
-        if spec.sdk {
+        if spec.workload().holds_credentials() {
             self.units.issuers.get(name.as_str())?;
             keys.message_key = held.keys.message_key();
 

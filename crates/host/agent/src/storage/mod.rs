@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dujiang_api::object_store::{LIVENESS_PATH, OBJECT_STORE, ports};
-use dujiang_api::report::InstanceReport;
+use dujiang_api::protocol::report::InstanceReport;
+use dujiang_api::storage::object_store::{LIVENESS_PATH, OBJECT_STORE, ports};
 use dujiang_assignment::{StorageAssignment, StorageReport};
 use dujiang_pki::Role;
 use dujiang_service::files::{self, FileVersion};

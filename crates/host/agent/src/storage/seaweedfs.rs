@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use dujiang_api::object_store::ports;
+use dujiang_api::storage::object_store::ports;
 use dujiang_assignment::StorageAssignment;
 use dujiang_pki::StorageKey;
 use dujiang_service::disk_space::DiskSpace;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dujiang_api::report::StandbyReport;
+use dujiang_api::protocol::report::StandbyReport;
 use dujiang_api::unit::SyncSet;
 use dujiang_types::{DcId, Lsn};
 use dujiang_unit::agent::Process;

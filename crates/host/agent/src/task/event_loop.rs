@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, Replica, Settings, backup, test_promotion};
 use dujiang_service::clock::boottime_ms;
@@ -328,8 +328,8 @@ async fn join_action(running: &mut Option<RunningAction>) -> Joined<ActionOutcom
 mod tests {
     use std::collections::BTreeMap;
 
-    use dujiang_api::health::ReplicaHealth;
-    use dujiang_api::report::{DataState, StandbyReport};
+    use dujiang_api::postgres::health::ReplicaHealth;
+    use dujiang_api::protocol::report::{DataState, StandbyReport};
     use dujiang_types::{DcId, Epoch, Lsn, Position, Revision};
 
     use super::*;

@@ -61,7 +61,7 @@ pub(super) fn to_data_centers(process: &mut Process, status: Option<&UnitStatus>
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::report::StandbyReport;
+    use dujiang_api::protocol::report::StandbyReport;
     use dujiang_types::{Epoch, Lsn};
 
     use super::*;

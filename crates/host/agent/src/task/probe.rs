@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::health::Stall;
-use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::postgres::health::Stall;
 use dujiang_api::unit::Phase;
+use dujiang_api::unit::rpo::ReplicaStats;
 use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_types::Lsn;

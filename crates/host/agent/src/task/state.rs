@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dujiang_api::report::ReplicaReport;
-use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::protocol::report::ReplicaReport;
+use dujiang_api::unit::rpo::ReplicaStats;
 use dujiang_api::unit::{Phase, SyncSet, Unit};
 use dujiang_postgres::{PostgresError, PostmasterWatch, Replica, WalCompatibility};
 use dujiang_service::clock::boottime_ms;

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::bucket::FileBackup;
-use dujiang_api::replicated_volume::MARKER_FILE;
+use dujiang_api::storage::bucket::FileBackup;
+use dujiang_api::storage::replicated_volume::MARKER_FILE;
 use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{StorageAssignment, VolumeState};
 use futures_util::future::try_join_all;

@@ -12,7 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dujiang_api::object_store::ports;
+use dujiang_api::storage::object_store::ports;
 use dujiang_assignment::{StorageAssignment, VolumeState, bucket_name};
 use dujiang_pki::StorageKey;
 use dujiang_types::HostId;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::s3_addressing::S3Addressing;
+use dujiang_api::net::s3_addressing::S3Addressing;
 use dujiang_assignment::volume_task::VolumeTask;
 use dujiang_backup::Repository;
 use dujiang_service::files;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::replicated_volume::{FULL, MARKER_FILE};
+use dujiang_api::storage::replicated_volume::{FULL, MARKER_FILE};
 use dujiang_assignment::StorageAssignment;
 use dujiang_service::files;
 use dujiang_service::lease_file::{LeaseFile, open_lock};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
-use dujiang_api::s3_addressing::S3Addressing;
+use dujiang_api::net::s3_addressing::S3Addressing;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::series::Series;
 use dujiang_service::process::Priority;

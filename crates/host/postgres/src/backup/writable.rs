@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dujiang_api::database_extensions::PGAUDIT;
-use dujiang_api::dependency::{DataDependency, DependencyKind};
-use dujiang_api::migration::Migration;
-use dujiang_api::parameters::PGAUDIT_LOG;
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::extensions::PGAUDIT;
+use dujiang_api::postgres::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::SyncSet;
+use dujiang_api::unit::migration::Migration;
 use dujiang_database::command::WritableCopy;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::{AppId, Epoch, SlotRange};

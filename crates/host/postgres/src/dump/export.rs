@@ -91,7 +91,9 @@ impl Dump<'_> {
     pub async fn export(self, file: &Path) -> Result<Vec<String>, PostgresError> {
         let session = self.replica.new_session().await?;
         let mut args = Vec::new();
-        if self.replica.settings.has_sidecars && is_outbox_separate(&session).await? {
+        if self.replica.settings.connector.has_platform_outbox()
+            && is_outbox_separate(&session).await?
+        {
             args.push("--exclude-schema=outbox".to_owned());
         }
 

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::path::Path;
 use std::pin::pin;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::postgres::options::DatabaseOptions;
 use futures_util::SinkExt as _;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
@@ -316,7 +316,7 @@ impl Dump<'_> {
     /// SQL, to be run as the application's role, that creates the outbox tables unless the loaded dump already
     /// contained them. Empty for an application without sidecars.
     pub(crate) fn outbox_sql(self) -> String {
-        if !self.replica.settings.has_sidecars {
+        if !self.replica.settings.connector.has_platform_outbox() {
             return String::new();
         }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::change_feed::{FeedBinding, FeedReport, FeedState};
+use dujiang_api::unit::change_feed::{FeedBinding, FeedReport, FeedState};
 use dujiang_types::Epoch;
 use dujiang_types::validation::join;
 

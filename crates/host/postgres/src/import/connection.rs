@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Duration;
 
-use dujiang_api::database_import::ExternalDatabase;
+use dujiang_api::unit::import::ExternalDatabase;
 use dujiang_pki::postgres::Tls;
 use rustix::net::sockopt;
 use tokio::io::{

@@ -1,7 +1,7 @@
 //! The steps of an online import up to its cutover. After the initial copy, the steps are the same as in a major
 //! upgrade, except that only the privileges of the declared roles are compared.
 
-use dujiang_api::database_import::{DatabaseImportSource, DatabaseImportStage};
+use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_types::validation::join;
 

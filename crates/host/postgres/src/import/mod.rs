@@ -30,7 +30,7 @@ mod untrusted_code;
 
 pub use reverse::ReverseReplication;
 
-use dujiang_api::database_import::DatabaseImport;
+use dujiang_api::unit::import::DatabaseImport;
 
 use crate::dump::Dump;
 use crate::logical::LogicalReplication;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::database_import::{DatabaseImportSource, DatabaseImportStage};
+use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_service::files;
 use dujiang_types::error::chain;
 use tokio::time::{Instant, sleep, timeout};

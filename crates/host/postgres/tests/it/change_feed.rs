@@ -1,6 +1,6 @@
 //! Change feeds in a real database: what is captured, what a consumer can reach, and when a feed continues or stops.
 
-use dujiang_api::change_feed::{FeedBinding, FeedState};
+use dujiang_api::unit::change_feed::{FeedBinding, FeedState};
 use dujiang_postgres::{FeedKeeper, LogicalReplication, SpaceLimits};
 use dujiang_types::Epoch;
 use serde_json::json;

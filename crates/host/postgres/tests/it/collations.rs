@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
 use dujiang_database::series::{BackupType, RecoveryTarget};
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, restore};
 use dujiang_postgres::{Installation, Replica};

@@ -1,7 +1,8 @@
 //! What ordinary programs rely on: declared options, readable session state, and a drain that ends no transaction.
 
-use dujiang_api::database_options::DatabaseOptions;
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::application::workload::Connector;
+use dujiang_api::datacenter::TimingProfile;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_postgres::{LogicalReplication, Settings};
 use tokio_postgres::error::SqlState;
 
@@ -130,7 +131,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
 async fn move_finds_hidden_settings_unlogged_tables_and_open_transactions() {
     let dir = temp_dir();
     let node = Box::pin(node_with(Settings {
-        has_sidecars: true,
+        connector: Connector::Sidecar,
         ..settings(dir.path(), "a")
     }))
     .await;

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::postgres::health::{ReplayMode, ReplicaHealth};
 use dujiang_postgres::{Replica, WalCompatibility, wal};
 use dujiang_unit::agent::{Data, Process};
 use dujiang_unit::damage::FAILURES_MAX;

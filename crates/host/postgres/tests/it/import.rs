@@ -6,11 +6,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use dujiang_api::database_import::{
+use dujiang_api::application::workload::Connector;
+use dujiang_api::postgres::options::DatabaseOptions;
+use dujiang_api::unit::import::{
     DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
     ExternalDatabaseTls,
 };
-use dujiang_api::database_options::DatabaseOptions;
 use dujiang_database::replication::ReplicationState;
 use dujiang_postgres::dump::{Dump, LoadOptions};
 use dujiang_postgres::{
@@ -177,7 +178,7 @@ impl Drop for PlainServer {
 
 async fn node_with_sidecars(dir: &Path) -> Node {
     let mut settings = settings(dir, "a");
-    settings.has_sidecars = true;
+    settings.connector = Connector::Sidecar;
     Box::pin(node_with(settings)).await
 }
 

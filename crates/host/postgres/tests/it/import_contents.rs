@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_postgres::Import;
 use dujiang_postgres::dump::{Dump, LoadOptions};
 use tokio_postgres::error::SqlState;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::migration::Migration;
-use dujiang_api::ownership::Ownership;
+use dujiang_api::unit::migration::Migration;
+use dujiang_api::unit::ownership::Ownership;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_database::fence::FenceMismatch;
 use dujiang_database::lineage::{BackupSource, SourceAccess};

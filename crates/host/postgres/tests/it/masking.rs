@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::application::workload::Connector;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Activation;
 use dujiang_database::lineage::BackupSource;
@@ -100,7 +101,7 @@ async fn back_up(dir: &Path) -> (BackupSource, Arc<Replica>) {
 
     let target = Settings {
         unit: "test".parse().unwrap(),
-        has_sidecars: true,
+        connector: Connector::Sidecar,
         ..settings(dir, "b")
     };
     (source, Arc::new(Replica::open(target).await.unwrap()))

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dujiang_api::health::RepairStep;
+use dujiang_api::postgres::health::RepairStep;
 use dujiang_postgres::backup::{Archiver, Repository};
 use dujiang_postgres::{PostgresError, ROLE_AGENT, Replica, Rewind};
 use dujiang_unit::agent::Data;

@@ -208,7 +208,8 @@ async fn notifications_count_only_if_the_application_retains_them() {
         client.batch_execute("BEGIN").await.unwrap();
         client.batch_execute(end).await.is_ok()
     };
-    let notify = "SELECT pg_notify('news', n || repeat('x', 7000)) FROM generate_series(1, 1500) AS n";
+    let notify =
+        "SELECT pg_notify('news', n || repeat('x', 7000)) FROM generate_series(1, 1500) AS n";
 
     // A failed transaction retains the queue too.
     let open = database.node.connect_as("dujiang_readonly").await.unwrap();

@@ -1,5 +1,6 @@
 //! An application's sessions on a standby never write, and give way to replay.
 
+use dujiang_api::application::workload::Connector;
 use dujiang_postgres::Settings;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -41,7 +42,7 @@ async fn readers_give_way_to_replay_and_do_not_survive_a_promotion() {
     writer.batch_execute("CREATE TABLE t ()").await.unwrap();
 
     let standby = Node::with(Settings {
-        has_sidecars: true,
+        connector: Connector::Sidecar,
         ..settings(dir.path(), "b")
     })
     .await;

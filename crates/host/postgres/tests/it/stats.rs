@@ -1,6 +1,6 @@
 //! Tests of the transaction counter that an application declares.
 
-use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::unit::rpo::ReplicaStats;
 
 use crate::support::{Node, set, temp_dir};
 

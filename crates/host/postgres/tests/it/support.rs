@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::application::workload::Connector;
+use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_api::unit::SyncSet;
 use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
@@ -61,7 +62,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         .write(&database_identity)
         .unwrap();
     Settings {
-        has_sidecars: false,
+        connector: Connector::Sdk,
         identity: ca.identity(&format!("dc/{name}/agent")),
         database_identity,
         unit: UnitId::new("unit-1").unwrap(),

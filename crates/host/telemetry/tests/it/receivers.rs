@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use axum::http::{HeaderMap, Uri};
 use axum::routing::post;
 use axum::{Json, Router};
-use dujiang_api::alerting::CREDENTIALS_DIR;
+use dujiang_api::telemetry::alerting::CREDENTIALS_DIR;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;

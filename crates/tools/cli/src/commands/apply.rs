@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_api::Kind as _;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::diff::{self, Diff};
+use dujiang_api::resource::diff;
+use dujiang_api::resource::diff::Diff;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_commands::context::Context;
 use dujiang_commands::output;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_api::diagnosis::{Finding, Outcome};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::security::{AssessSecurity, SecurityProfile};
+use dujiang_api::settings::security::{AssessSecurity, SecurityProfile};
+use dujiang_api::status::diagnosis::{Finding, Outcome};
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::operations::{self, FollowOptions};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
+use dujiang_api::backup::archive::{ArchiveStatus, StoreBackupInfo};
 use dujiang_client::Method;
 use dujiang_commands::context::Context;
 use dujiang_commands::output::{self, Format};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::diagnosis::Finding;
-use dujiang_api::discovery::Discovery;
+use dujiang_api::resource::discovery::Discovery;
+use dujiang_api::status::diagnosis::Finding;
 use dujiang_client::{Client, Error, Method};
 use dujiang_commands::context::Context;
 use dujiang_commands::output;

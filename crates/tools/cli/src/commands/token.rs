@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::join::{JoinToken, JoinTokenList};
+use dujiang_api::protocol::join::{JoinToken, JoinTokenList};
 use dujiang_client::{Client, Method};
 use dujiang_commands::context::Context;
 use dujiang_commands::format::parse_duration;

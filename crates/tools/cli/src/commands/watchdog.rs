@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use dujiang_api::replicated_volume::STALL_MS_MAX;
+use dujiang_api::storage::replicated_volume::STALL_MS_MAX;
 use dujiang_commands::commands::sidecar::exit_like;
 use dujiang_commands::context::{Context, shutdown_signal};
 use dujiang_service::clock::boottime_ms;

@@ -1,8 +1,8 @@
 //! Checks that every data center has a receiver for critical alerts.
 
-use dujiang_api::alerting::CRITICAL;
-use dujiang_api::diagnosis::{Check, Finding};
-use dujiang_api::platform::DataCenter;
+use dujiang_api::datacenter::DataCenter;
+use dujiang_api::status::diagnosis::{Check, Finding};
+use dujiang_api::telemetry::alerting::CRITICAL;
 use dujiang_types::validation::join;
 
 pub(super) const RECEIVERS: Check = Check("alert-receivers");
@@ -29,7 +29,7 @@ pub(super) fn check_receivers(data_centers: &[DataCenter], is_production: bool) 
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
     use serde_json::{Value, json};
 
     use super::*;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::datacenter::DataCenterSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::status::Status;
+use dujiang_api::status::diagnosis::{Check, Finding, HostDiagnosis};
 use dujiang_client::{Client, Error, Method};
 use dujiang_local::data_dir::is_installed_host;
 use dujiang_types::error::chain;

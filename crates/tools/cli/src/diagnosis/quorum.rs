@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::diagnosis::{Check, Finding};
-use dujiang_api::platform::DataCenter;
+use dujiang_api::datacenter::DataCenter;
 use dujiang_api::status::Status;
+use dujiang_api::status::diagnosis::{Check, Finding};
 use dujiang_types::validation::join;
 
 pub(super) const PLACEMENT: Check = Check("quorum");
@@ -82,7 +82,7 @@ fn indispensable<'a>(
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
 
     use super::*;
 

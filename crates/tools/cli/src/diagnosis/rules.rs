@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::archive::ArchiveStatus;
-use dujiang_api::config::Settings;
-use dujiang_api::controller::ControllerView;
-use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
+use dujiang_api::backup::archive::ArchiveStatus;
+use dujiang_api::settings::Settings;
+use dujiang_api::status::controller::ControllerView;
+use dujiang_api::status::diagnosis::{Check, Finding, HostDiagnosis};
+use dujiang_api::status::summary::{Subject, Summary};
+use dujiang_api::status::verdict::{Fault, Health, NextStep};
 use dujiang_api::status::{HostView, Status, UnitView};
-use dujiang_api::summary::{Subject, Summary};
 use dujiang_api::unit::{DATA_INTACT, Unit, VERSIONS_MATCH};
-use dujiang_api::verdict::{Fault, Health, NextStep};
 use dujiang_types::HostId;
 use dujiang_types::keys::{KeyList, RotationReason};
 use dujiang_types::validation::join;
@@ -437,7 +437,7 @@ pub(super) fn check_archive(archive: &ArchiveStatus) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::diagnosis::Outcome;
+    use dujiang_api::status::diagnosis::Outcome;
     use serde_json::{Value, json};
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use dujiang_api::diagnosis::{Finding, Outcome};
+use dujiang_api::status::diagnosis::{Finding, Outcome};
 use serde_json::{Value, from_slice, from_value};
 
 use crate::support::{EXAMPLE, TestServer, dujiang, printed};

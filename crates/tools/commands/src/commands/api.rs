@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use dujiang_api::Kind as _;
-use dujiang_api::publication::{ApiSpec, PublicationZone, SubscriptionSpec};
+use dujiang_api::traffic::publication::{ApiSpec, PublicationZone, SubscriptionSpec};
 use dujiang_client::{Client, Precondition};
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Failure};

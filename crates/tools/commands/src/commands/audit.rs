@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{self, DONE, Entry};
 use dujiang_access::cef;
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_client::{Client, Method, Request};
 use dujiang_local::VERSION;
 use dujiang_service::files;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dujiang_api::tls_certificate::TlsCertificateSpec;
+use dujiang_api::traffic::tls_certificate::TlsCertificateSpec;
 use dujiang_service::text_file;
 use dujiang_types::{Failure, Secret};
 

@@ -1,6 +1,6 @@
 //! `dujiang controllers`: shows what the control plane is reconciling, and which objects fail.
 
-use dujiang_api::controller::ControllerView;
+use dujiang_api::status::controller::ControllerView;
 use dujiang_types::Failure;
 use jiff::Timestamp;
 

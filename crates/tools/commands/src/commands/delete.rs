@@ -1,7 +1,7 @@
 //! `dujiang delete`: deletes resources of any kind by name or label selector.
 
 use dujiang_api::deletion::Dependents;
-use dujiang_api::discovery::KindInfo;
+use dujiang_api::resource::discovery::KindInfo;
 use dujiang_client::Client;
 use dujiang_types::Failure;
 

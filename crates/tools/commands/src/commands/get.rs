@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::archive::Period;
-use dujiang_api::discovery::KindInfo;
+use dujiang_api::backup::archive::Period;
+use dujiang_api::resource::discovery::KindInfo;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event, Method};
 use dujiang_types::{Failure, ScopeLevel};

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_api::diagnosis::{HostDiagnosis, Outcome};
-use dujiang_api::health::ReplayMode;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{
     CordonHost, DrainHost, Failback, Operation, OperationSpec, OperationState, Params, UncordonHost,
 };
-use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::postgres::health::ReplayMode;
+use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
+use dujiang_api::status::diagnosis::{HostDiagnosis, Outcome};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_client::Client;

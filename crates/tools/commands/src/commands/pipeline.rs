@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
 use dujiang_release::build::BuildLog;
 use dujiang_release::dora::DeliveryMetrics;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, io};
 
-use dujiang_api::relay::{CHOICE_MISSING, ENV_CA, ENV_PLAIN_HTTP, ENV_SERVER_NAME};
+use dujiang_api::application::relay::{CHOICE_MISSING, ENV_CA, ENV_PLAIN_HTTP, ENV_SERVER_NAME};
 use dujiang_pki::Connector;
 use dujiang_service::logging;
 use dujiang_types::Failure;

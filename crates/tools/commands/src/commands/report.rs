@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_client::Method;
 use dujiang_types::app_report::{AppReport, ReportStatus};
 use dujiang_types::{AppId, Failure};

@@ -1,6 +1,6 @@
 //! `dujiang rollout`: watches and controls the rollout of a release to a stage.
 
-use dujiang_api::canary::{HEADER_PREVIEW, TrackSample};
+use dujiang_api::application::canary::{HEADER_PREVIEW, TrackSample};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_client::Client;
 use dujiang_release::operation::{LiftHold, RollBackRelease, RolloutProgress, rollout_of};

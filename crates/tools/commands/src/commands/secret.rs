@@ -2,10 +2,10 @@
 
 use std::io::{self, IsTerminal as _};
 
-use dujiang_api::documents::extraction_tag;
-use dujiang_api::escaping::needs_no_escape;
-use dujiang_api::member_set::RESERVED_SECRET_PREFIX;
-use dujiang_api::settings::SecretSpec;
+use dujiang_api::application::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::config::SecretSpec;
+use dujiang_api::config::documents::extraction_tag;
+use dujiang_api::config::escaping::needs_no_escape;
 use dujiang_service::text_file;
 use dujiang_types::Failure;
 

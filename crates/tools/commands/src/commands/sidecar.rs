@@ -7,8 +7,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::process::ProcessType;
+use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::application::process::ProcessType;
 use dujiang_service::lease_file::{LeaseFile, open_lock};
 use dujiang_service::turn_file::TurnFile;
 use dujiang_service::{files, layout, logging};

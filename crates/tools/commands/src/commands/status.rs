@@ -5,16 +5,16 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::health::ReplayMode;
 use dujiang_api::host::HostPhase;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::postgres::health::ReplayMode;
+use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::status::verdict::Health;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{
     DATA_INTACT, FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED,
     RESTORED, SPACE_AVAILABLE, VERSIONS_MATCH, WAVES_MATCH,
 };
 use dujiang_api::unit::{Durability, Phase, Unit};
-use dujiang_api::verdict::Health;
 use dujiang_types::isolation::{DiskEnforcement, Isolation};
 use dujiang_types::{DcId, Failure};
 use jiff::{SignedDuration, Timestamp};

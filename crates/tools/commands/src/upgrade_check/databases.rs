@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use dujiang_api::Document;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_client::Client;
 use dujiang_types::Failure;

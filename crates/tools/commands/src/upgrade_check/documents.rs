@@ -1,6 +1,6 @@
 //! Reads resources as untyped documents, because an earlier version has written them.
 
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::{Document, Kind};
 use serde_json::Value;
 

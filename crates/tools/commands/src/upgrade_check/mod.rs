@@ -15,12 +15,13 @@ mod substitutions;
 
 use std::time::Duration;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::object_store::ObjectStoreSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::service::ServiceSpec;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::storage::object_store::ObjectStoreSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_client::Client;
 use dujiang_iaas::kinds::{EnvironmentSpec, ExternalSystemSpec, TenantSpec};

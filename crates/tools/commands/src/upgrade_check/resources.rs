@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use dujiang_api::Document;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::relay;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::platform::{ApplicationSpec, DEV_TEST, DataCenterSpec};
+use dujiang_api::datacenter::{DEV_TEST, DataCenterSpec};
 use dujiang_api::service::ServiceSpec;
-use dujiang_api::{Document, relay};
+use dujiang_api::settings::SettingsSpec;
 use dujiang_iaas::kinds::{EnvironmentSpec, ExternalSystemSpec};
 use dujiang_migration::Mapping;
 use dujiang_service::sandbox;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use dujiang_api::Document;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config::ConfigSpec;
 use dujiang_artifact::{Metadata, read_metadata};
 use dujiang_client::{Client, Method};
 use dujiang_release::pipeline::{PipelineSpec, subject_id};

@@ -3,11 +3,11 @@
 //! The API never returns a secret, so only its owner knows whether the value has escapes of its own.
 
 use dujiang_api::Document;
-use dujiang_api::documents::{extraction_tag, references};
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::ConfigSpec;
-use dujiang_api::variables::{ExpansionError, SettingValues, Variables, expand};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::config::documents::{extraction_tag, references};
+use dujiang_api::config::variables::{ExpansionError, SettingValues, Variables, expand};
 use dujiang_types::validation::join;
 use serde::Deserialize as _;
 

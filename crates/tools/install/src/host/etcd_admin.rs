@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use dujiang_agent::EtcdAdmin;
 use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
-use dujiang_api::member::EtcdMember;
+use dujiang_api::host::etcd_member::EtcdMember;
 use dujiang_pki::Identity;
 use dujiang_store::{EtcdStore, LeaseId, Store as _, Txn};
 use dujiang_types::Revision;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::join::{JoinTokenRequest, JoinTokenResponse};
+use dujiang_api::protocol::join::{JoinTokenRequest, JoinTokenResponse};
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, JoinToken, SigningRequest};
 use dujiang_types::{Failure, HostId};

@@ -6,9 +6,10 @@ use std::time::SystemTime;
 
 use dujiang_access::Policies;
 use dujiang_api::Kind;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_types::FieldError;
 use dujiang_types::ids::SLOT_COUNT;
 use jiff::Timestamp;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::str::FromStr;
 
-use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::{Document, Kind, Registry, ResourceSet};
 use dujiang_types::FieldError;
 use dujiang_types::validation::suggestion;

@@ -6,10 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dujiang_api::Document;
-use dujiang_api::config::SettingsSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::instances::InstancePlacement;
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::{HostCapacity, HostSpec};
-use dujiang_api::instances::InstancePlacement;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
+use dujiang_api::net::cidr::Network;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_pki::ServerCertificate;
 use dujiang_types::{AppId, DcId, HostId, PlatformId, UnitId};

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 use dujiang_access::member;
 use dujiang_api::Kind as _;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::publication::SubscriptionSpec;
+use dujiang_api::settings::SettingsSpec;
+use dujiang_api::traffic::publication::SubscriptionSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::accounts::FACTORS_PREFIX;
 use dujiang_control_core::accounts::persons::{DELETED_PREFIX, DeletionScan};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dujiang_agent::member::{MemberDir, MemberRecord, Peers};
-use dujiang_api::member::{MemberReport, MemberState};
+use dujiang_api::host::etcd_member::{MemberReport, MemberState};
 use dujiang_local::data_dir::DataDir;
 use dujiang_service::files::{self, FileLock};
 use dujiang_store::backup::Snapshot;

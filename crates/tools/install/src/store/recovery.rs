@@ -19,10 +19,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dujiang_agent::member::{CONFIRMATION_TTL, MemberRecord, Stage};
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_api::operation::{Operation, OperationSpec, RecoverStore, RecoverUnits};
-use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::status::{Restored, Status, UnitView};
+use dujiang_api::unit::rpo::ReplicationLag;
 use dujiang_control_core::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_service::build;
@@ -299,7 +299,7 @@ fn lag(view: &UnitView) -> BTreeMap<DcId, ReplicationLag> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::member::MemberState;
+    use dujiang_api::host::etcd_member::MemberState;
 
     use super::*;
 

@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::Kind as _;
-use dujiang_api::documents::{SHARED_CONFIG, extraction_tag};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
-use dujiang_api::tls_certificate::TlsCertificateSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config::documents::{SHARED_CONFIG, extraction_tag};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
+use dujiang_api::traffic::tls_certificate::TlsCertificateSpec;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_release::pipeline::{PipelineSecretSpec, PipelineSpec};
 use dujiang_types::Scope;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Kind as _;
-use dujiang_api::config::SettingsSpec;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_local::data_dir::{

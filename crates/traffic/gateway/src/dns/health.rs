@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::dns::DnsTable;
+use dujiang_api::net::dns::DnsTable;
 use dujiang_types::HostId;
 use futures_util::future::join_all;
 use tokio::sync::watch;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use dujiang_api::rate_limit::{Rate, RateLimiter};
+use dujiang_api::net::rate_limit::{Rate, RateLimiter};
 
 /// The number of DNS responses per second that each client network may get over UDP. This is ample, because a resolver
 /// queries each name once per TTL.

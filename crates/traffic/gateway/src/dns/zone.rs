@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use dujiang_api::dns::{AddressFamily, DnsTable};
+use dujiang_api::net::dns::{AddressFamily, DnsTable};
 use dujiang_types::HostId;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption, NSIDPayload};

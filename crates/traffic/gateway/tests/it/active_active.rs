@@ -1,6 +1,6 @@
 //! An application with one unit behind sidecars, which the instances of every host serve.
 
-use dujiang_api::platform::KeySource;
+use dujiang_api::application::route::KeySource;
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_types::{Code, Revision};
 

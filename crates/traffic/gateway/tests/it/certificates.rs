@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::tls_certificate::GatewayCertificate;
+use dujiang_api::traffic::tls_certificate::GatewayCertificate;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Role, anonymous_http_client, http_client};
 use dujiang_routing::table::CertificateRoute;

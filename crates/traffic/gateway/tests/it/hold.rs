@@ -60,7 +60,7 @@ async fn move_under_load_loses_no_request() {
             .publish(moving(version, &[old.address], Mode::Hold, 1 + round))
             .await;
         wait_until("the unit is drained", || {
-            let drained = |report: &dujiang_api::report::GatewayReport| {
+            let drained = |report: &dujiang_api::protocol::report::GatewayReport| {
                 report.table == Revision(version)
                     && report.in_flight.get(&unit("unit-1")) == Some(&0)
             };

@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-use dujiang_api::proxies::TrustedProxies;
+use dujiang_api::net::proxies::TrustedProxies;
 use dujiang_routing::RoutingTable;
 use dujiang_types::DcId;
 use tokio::net::TcpSocket;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::report::RequestTotals;
+use dujiang_api::protocol::report::RequestTotals;
 use dujiang_types::Code;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dujiang_api::platform::RouteLimits;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_types::Code;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use dujiang_api::member_set::{MemberPlacement, MemberRoutes, PublishedPort};
+use dujiang_api::application::member_set::{MemberPlacement, MemberRoutes, PublishedPort};
 use dujiang_gateway::{Gateway, Options};
 use dujiang_members::{
     HEARTBEAT_INTERVAL, Heartbeat, Purpose, Reply, Request, read_message, write_message,

@@ -480,8 +480,9 @@ async fn reports_in_flight_and_held_requests() {
     }
 
     assert_eq!(instance.requests().len(), 4, "the later request is held");
-    let completed =
-        |report: &dujiang_api::report::GatewayReport| report.requests[&unit("unit-1")].total >= 4;
+    let completed = |report: &dujiang_api::protocol::report::GatewayReport| {
+        report.requests[&unit("unit-1")].total >= 4
+    };
     wait_until("the responses are reported", || {
         fixture.control.reports().last().is_some_and(completed)
     })

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::body::Body;
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::platform::RouteLimits;
-use dujiang_api::process::ProcessType;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
 use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::table::{ApplicationRoute, Grant};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::platform::SessionAffinity;
+use dujiang_api::application::route::SessionAffinity;
 use dujiang_routing::RoutingTable;
 
 use crate::support::{Action, Fixture, Instance, RawClient, host, shop, sidecar_table};

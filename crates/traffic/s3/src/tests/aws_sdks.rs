@@ -8,9 +8,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
-use dujiang_api::bucket::BucketPhase;
-use dujiang_api::object_store::READINESS_PATH;
-use dujiang_api::s3_addressing::S3Addressing;
+use dujiang_api::net::s3_addressing::S3Addressing;
+use dujiang_api::storage::bucket::BucketPhase;
+use dujiang_api::storage::object_store::READINESS_PATH;
 use dujiang_assignment::{StorageAssignment, bucket_name};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Acceptor, AllowedPeers, Connector, Role, TlsListener};

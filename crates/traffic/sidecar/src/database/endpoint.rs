@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use dujiang_api::bindings::STANDBY_USER_SUFFIX;
-use dujiang_api::change_feed::USER_PREFIX as FEED_USER_PREFIX;
+use dujiang_api::unit::change_feed::USER_PREFIX as FEED_USER_PREFIX;
 use dujiang_service::lock;
 use dujiang_types::validation::join;
 use dujiang_types::{Epoch, UnitId};

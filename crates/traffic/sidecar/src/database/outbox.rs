@@ -22,7 +22,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
-use dujiang_api::workload::JobSpec;
+use dujiang_api::application::features::JobSpec;
 use dujiang_outbox::{
     Attempt, Backend, Envelope, JOBS, LAST_POSITION, Queues, RelayError, Settings,
 };

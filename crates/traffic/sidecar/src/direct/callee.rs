@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
-use dujiang_api::platform::RouteLimits;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_pki::Peer;
 use dujiang_routing::Mode;
 use dujiang_routing::boundary::{is_forwarding_header, is_proxy_header};

@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
-use dujiang_api::platform::RouteLimits;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_routing::direct::{DirectRoute, HEADER_DIRECT};
 use dujiang_types::headers::{HEADER_CALLER, HEADER_SERVICE};
 use dujiang_types::scope::{name_of, sibling_id};

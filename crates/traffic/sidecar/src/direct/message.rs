@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use dujiang_api::platform::RouteLimits;
+use dujiang_api::application::route::RouteLimits;
 use dujiang_routing::HeaderText;
 use dujiang_routing::boundary::is_hop_by_hop;
 use dujiang_types::headers::{HEADER_AT_LEAST_ONCE, HEADER_IDEMPOTENCY_KEY};

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{Extensions, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use dujiang_api::member_set::{MemberHealth, MemberReport};
+use dujiang_api::application::member_set::{MemberHealth, MemberReport};
 use dujiang_pki::{Peer, Role, TlsListener};
 use dujiang_service::http::Server;
 use dujiang_service::metrics::{self, MetricFamily};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::member_set::MemberConfiguration;
+use dujiang_api::application::member_set::MemberConfiguration;
 use dujiang_service::lock;
 use tokio::time::sleep;
 

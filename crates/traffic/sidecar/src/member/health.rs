@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use dujiang_api::member_set::MemberHealth;
+use dujiang_api::application::member_set::MemberHealth;
 use dujiang_service::lock;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};

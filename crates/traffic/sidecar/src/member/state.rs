@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::bindings::{CONFIG_FILE, SECRETS_FILE};
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::member_set::{
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::member_set::{
     CLUSTER_DIR, CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberSetSpec, MemberSetStatus,
 };
-use dujiang_api::variables::Variables;
+use dujiang_api::bindings::{CONFIG_FILE, SECRETS_FILE};
+use dujiang_api::config::variables::Variables;
 use dujiang_members::{Heartbeat, MemberClient, MemberId};
 use dujiang_pki::ApplicationKey;
 use dujiang_service::files;

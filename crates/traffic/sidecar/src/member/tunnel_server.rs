@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::application::member_set::{DataScript, MemberSetSpec, MemberSetStatus};
 use dujiang_api::bindings::POD_MEMBER_PORT;
-use dujiang_api::member_set::{DataScript, MemberSetSpec, MemberSetStatus};
 use dujiang_members::{
     EXIT_NOT_UTF_8, HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, Socket,
     buffered, frames, read_message, relay, tune, write_message,

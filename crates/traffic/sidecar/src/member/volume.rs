@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use dujiang_api::member_set::CLUSTER_DIR;
-use dujiang_api::replicated_volume::MOUNT_PATH;
+use dujiang_api::application::member_set::CLUSTER_DIR;
+use dujiang_api::storage::replicated_volume::MOUNT_PATH;
 use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::files;
 use dujiang_service::lease_file::open_lock;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use dujiang_api::bindings::SECRETS_FILE;
-use dujiang_api::documents::{DOCUMENTS_FILE, Documents};
+use dujiang_api::config::documents::{DOCUMENTS_FILE, Documents};
 use dujiang_service::files;
 use dujiang_types::{Code, Problem};
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::archive::ArchiveStatus;
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::backup::archive::ArchiveStatus;
 use dujiang_backup::{Error, Repository};
 use dujiang_harness::fake_hosts;
 use dujiang_harness::fleet::UNIT;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use dujiang_api::drill::{Drill, DrillTarget};
+use dujiang_api::operation::drill::{Drill, DrillTarget};
 use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes;
 use dujiang_pki::KeyStore;

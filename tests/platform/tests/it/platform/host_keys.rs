@@ -1,6 +1,6 @@
 //! A control host that has missed a rotation of both CAs returns by itself.
 
-use dujiang_api::member::MemberReport;
+use dujiang_api::host::etcd_member::MemberReport;
 use dujiang_api::status::Status;
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_local::data_dir::control_urls;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use dujiang_api::health::{ReplayMode, ReplicaHealth};
-use dujiang_api::report::ReplicaState;
+use dujiang_api::postgres::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::status::Status;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::member::MemberState;
+use dujiang_api::host::etcd_member::MemberState;
 use dujiang_api::operation::{ForcePromote, OperationSpec};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::RECONCILED;
@@ -468,9 +468,7 @@ async fn recovers_and_drills_region_loss_from_a_laptop() {
     set_region_power(&cluster, true);
     fail_back(&cluster, &operators).await;
 
-    operators
-        .follow("operate/region-loss", "Rehearse")
-        .await;
+    operators.follow("operate/region-loss", "Rehearse").await;
 }
 
 /// A witness preserves etcd's quorum whichever region is lost. The failover rules are unchanged.

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use dujiang_agent::member::Peers;
-use dujiang_api::member::MemberState;
+use dujiang_api::host::etcd_member::MemberState;
 use dujiang_local::processes;
 use dujiang_pki::Identity;
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT};

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use dujiang_agent::member::MemberDir;
-use dujiang_api::member::MemberState;
+use dujiang_api::host::etcd_member::MemberState;
 use dujiang_api::operation::{Failover, RestartPrimary};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;

@@ -487,27 +487,49 @@ fn accrual_round_trips() {
 #[test]
 fn change_of_tax_rate_divides_the_period() {
     let mut posted = posted(&[(date(2007, 1, 1), "0.72%"), (date(2007, 7, 21), "0.81%")]);
-    for (from, tax) in [(date(1999, 11, 1), "20%"), (date(2007, 8, 15), "5%"), (date(2008, 10, 9), "0%")] {
+    for (from, tax) in [
+        (date(1999, 11, 1), "20%"),
+        (date(2007, 8, 15), "5%"),
+        (date(2008, 10, 9), "0%"),
+    ] {
         posted.publish("tax", from, rate(tax)).unwrap();
     }
-    let tax = Some(RateSource::Posted { name: "tax".into(), spread: Rate::ZERO });
+    let tax = Some(RateSource::Posted {
+        name: "tax".into(),
+        spread: Rate::ZERO,
+    });
 
     // 100,000 yuan for 55 days at the old tax rate, and 200,000 yuan for 37 days at the new one.
-    let movements = [(date(2007, 6, 21), 10_000_000), (date(2007, 8, 15), 10_000_000)];
+    let movements = [
+        (date(2007, 6, 21), 10_000_000),
+        (date(2007, 8, 15), 10_000_000),
+    ];
     for (terms, interest, withheld) in [
         // 123.75 · 20 % + 166.50 · 5 %
         (personal(), 29_025, 3_308),
         // (60.00 + 56.25) · 20 % + 166.50 · 5 %
         (corporate(), 28_275, 3_158),
     ] {
-        let terms = InterestTerms { tax: tax.clone(), ..terms };
-        let settled = run(&terms, &posted, &movements, date(2007, 9, 21)).unwrap().settled[0];
-        assert_eq!((settled.interest.minor, settled.tax.minor), (interest, withheld));
+        let terms = InterestTerms {
+            tax: tax.clone(),
+            ..terms
+        };
+        let settled = run(&terms, &posted, &movements, date(2007, 9, 21))
+            .unwrap()
+            .settled[0];
+        assert_eq!(
+            (settled.interest.minor, settled.tax.minor),
+            (interest, withheld)
+        );
     }
 
     // The day of a closure earns no interest, so its tax rate does not apply: 18 days earn 40.50 yuan.
     let terms = InterestTerms { tax, ..personal() };
-    let opening = Opening { on: date(2008, 9, 21), months: None, carried_minor: 0 };
+    let opening = Opening {
+        on: date(2008, 9, 21),
+        months: None,
+        carried_minor: 0,
+    };
     let on = date(2008, 10, 9);
     let mut replayed = run(&terms, &posted, &[(opening.on, 10_000_000)], on).unwrap();
     let resolved = terms.resolve_rates(&posted, opening, on, on).unwrap();

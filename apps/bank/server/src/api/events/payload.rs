@@ -302,7 +302,13 @@ impl Event {
     /// Builds the `events-retracted` event from the row of a restore.
     pub(super) fn retracted(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
         let after = row.try_get("events_kept_through")?;
-        Self::new(unit, row, "events-retracted", row.try_get("restore")?, Data::Retracted(Retracted { after }))
+        Self::new(
+            unit,
+            row,
+            "events-retracted",
+            row.try_get("restore")?,
+            Data::Retracted(Retracted { after }),
+        )
     }
 
     /// Builds the `day-closed` event from the row of the closed business day.

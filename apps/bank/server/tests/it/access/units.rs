@@ -260,5 +260,8 @@ async fn payer_confirms_a_payee_of_any_unit() {
         let path = at(&payee, &format!("/payee?name=Li{guess}"));
         assert_eq!(world.get_as(&token, &path).await.status, expected, "{path}");
     }
-    assert_eq!(world.get_as(&token, &at(&payee, "/payee")).await.status, 200);
+    assert_eq!(
+        world.get_as(&token, &at(&payee, "/payee")).await.status,
+        200
+    );
 }

@@ -16,7 +16,13 @@ async fn interest_is_taxed_at_the_rate_of_its_days() {
     Teller::new(&admin, first).await;
     for (from, rate) in [(first, "20%"), (date(2026, 3, 19), "5%")] {
         let announced = json!({"from": from, "rate": rate});
-        assert_eq!(world.post("/v1/rates/tax", &fresh_key(), announced).await.status, 201);
+        assert_eq!(
+            world
+                .post("/v1/rates/tax", &fresh_key(), announced)
+                .await
+                .status,
+            201
+        );
     }
 
     let tax = json!({"posted": {"name": "tax"}});
@@ -30,13 +36,19 @@ async fn interest_is_taxed_at_the_rate_of_its_days() {
 
     // 100,000 yuan earn 10 yuan a day.
     let customer = format!("/v1/customers/{}", world.gateway.customer_of("unit-1"));
-    world.put(&customer, &fresh_key(), json!({"name": "Li Bing"})).await;
+    world
+        .put(&customer, &fresh_key(), json!({"name": "Li Bing"}))
+        .await;
     let open = async || {
         let body = json!({"currency": "CNY", "product": "personal-current.taxed"});
-        let opened = world.post(&format!("{customer}/accounts"), &fresh_key(), body).await;
+        let opened = world
+            .post(&format!("{customer}/accounts"), &fresh_key(), body)
+            .await;
         let account = opened.text("account");
         let path = format!("/v1/accounts/{account}/deposits");
-        world.post(&path, &fresh_key(), json!({"amount": amount(10_000_000)})).await;
+        world
+            .post(&path, &fresh_key(), json!({"amount": amount(10_000_000)}))
+            .await;
         account
     };
     let [saver, upgraded, funding] = [open().await, open().await, open().await];
@@ -46,7 +58,8 @@ async fn interest_is_taxed_at_the_rate_of_its_days() {
 
     // Version 0.2 has accrued one account across the change.
     until_open(&world, &admin, date(2026, 3, 20)).await;
-    let forget = "UPDATE deposit_state SET withholding = NULL, taxed_until = NULL WHERE account = $1";
+    let forget =
+        "UPDATE deposit_state SET withholding = NULL, taxed_until = NULL WHERE account = $1";
     assert_eq!(admin.execute(forget, &[&upgraded]).await.unwrap(), 1);
 
     until_open(&world, &admin, date(2026, 3, 21)).await;
@@ -55,7 +68,9 @@ async fn interest_is_taxed_at_the_rate_of_its_days() {
     }
 
     let path = format!("/v1/accounts/{deposit}/withdrawals");
-    let paid = world.post(&path, &fresh_key(), json!({"amount": amount(10_000_000)})).await;
+    let paid = world
+        .post(&path, &fresh_key(), json!({"amount": amount(10_000_000)}))
+        .await;
     assert_eq!(paid.body["tax"]["minor"], 400 + 100, "{paid:?}");
 
     until_open(&world, &admin, date(2026, 3, 22)).await;

@@ -21,20 +21,32 @@ impl Consumer {
     async fn agrees(&mut self, world: &World, account: &str) {
         let last = column(world, "SELECT greatest(max(first_entry), (SELECT max(event) FROM restores))::text FROM postings").await;
         while self.cursor < last[0].parse().unwrap() {
-            let path = format!("/v1/accounts/{account}/events?limit=1&after={}", self.cursor);
-            let event = wait_for("the next event", || async { world.get(&path).await.body.get(0).cloned() }).await;
+            let path = format!(
+                "/v1/accounts/{account}/events?limit=1&after={}",
+                self.cursor
+            );
+            let event = wait_for("the next event", || async {
+                world.get(&path).await.body.get(0).cloned()
+            })
+            .await;
 
             self.cursor = event["id"].as_str().unwrap().parse().unwrap();
             if let Some(posting) = event["data"]["posting"].as_str() {
                 self.postings.insert(self.cursor, posting.to_owned());
-            } else if event["type"] == "dujiang.bank.events-retracted" && self.retractions.insert(self.cursor) {
+            } else if event["type"] == "dujiang.bank.events-retracted"
+                && self.retractions.insert(self.cursor)
+            {
                 self.kept_through = event["data"]["after"].as_i64().unwrap();
                 self.cursor = self.kept_through;
                 self.postings.split_off(&(self.cursor + 1));
             }
         }
 
-        let ledger = column(world, "SELECT posting::text FROM postings ORDER BY first_entry").await;
+        let ledger = column(
+            world,
+            "SELECT posting::text FROM postings ORDER BY first_entry",
+        )
+        .await;
         assert_eq!(self.postings.values().cloned().collect::<Vec<_>>(), ledger);
     }
 }
@@ -60,12 +72,19 @@ async fn restore_retracts_the_events_that_it_discards() {
     world.restore(&[0], time, Replaced::Kept).await;
     consumer.agrees(&world, &own).await;
     assert_eq!(consumer.postings.len(), 3);
-    assert_eq!(consumer.postings.keys().next(), Some(&consumer.kept_through), "old events stay");
+    assert_eq!(
+        consumer.postings.keys().next(),
+        Some(&consumer.kept_through),
+        "old events stay"
+    );
 
     // Nothing lists what a promotion without proof has lost.
     send(&world, &fresh_key(), &own, &neighbour, 100).await;
     consumer.agrees(&world, &own).await;
     world.force_promote(time).await;
     consumer.agrees(&world, &own).await;
-    assert_eq!((consumer.postings.len(), consumer.retractions.len()), (3, 2));
+    assert_eq!(
+        (consumer.postings.len(), consumer.retractions.len()),
+        (3, 2)
+    );
 }

@@ -44,7 +44,11 @@ async fn read(State(files): State<StoredFiles>, Path(name): Path<String>) -> Res
     }
 }
 
-async fn write(State(files): State<StoredFiles>, Path(name): Path<String>, content: Bytes) -> StatusCode {
+async fn write(
+    State(files): State<StoredFiles>,
+    Path(name): Path<String>,
+    content: Bytes,
+) -> StatusCode {
     let mut files = files.lock().unwrap();
     let had_lost_copy = files.remove(&format!("lost/{name}")).is_some();
     if files.insert(name, content.into()).is_none() || had_lost_copy {

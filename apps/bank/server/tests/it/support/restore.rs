@@ -143,8 +143,17 @@ impl World {
     }
 
     /// Asks the serving `unit` about a restore of only the unit `restored`, and returns the reason for a refusal.
-    pub(crate) async fn precheck(&self, unit: usize, restored: usize, to: Timestamp) -> Option<String> {
-        let role = if unit == restored { PeerRole::Replaced } else { PeerRole::Live };
+    pub(crate) async fn precheck(
+        &self,
+        unit: usize,
+        restored: usize,
+        to: Timestamp,
+    ) -> Option<String> {
+        let role = if unit == restored {
+            PeerRole::Replaced
+        } else {
+            PeerRole::Live
+        };
         let request = Precheck {
             to,
             slots: self.peer(restored, role).slots,

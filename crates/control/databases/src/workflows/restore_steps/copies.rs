@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::Unit;
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Context;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::operation::Operation;
-use dujiang_api::parameters::major_version;
+use dujiang_api::postgres::parameters::major_version;
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

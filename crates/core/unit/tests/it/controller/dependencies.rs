@@ -1,6 +1,6 @@
 //! Another version of a collation or an extension stops a move, and closes a unit that would serve with it.
 
-use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
 use dujiang_api::unit::Closure;
 use dujiang_unit::controller::mismatch;
 

@@ -1,8 +1,8 @@
 //! What the verdict tells an operator about lost hosts, closures, discrepancies and overload.
 
 use dujiang_api::Condition;
+use dujiang_api::status::verdict::{Health, Remedy};
 use dujiang_api::unit::{Closure, RECONCILED};
-use dujiang_api::verdict::{Health, Remedy};
 use dujiang_unit::controller::verdict;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Damage detection, rebuilds and WAL replay, from the agent's decision to the controller's.
 
-use dujiang_api::health::{RebuildOutcome, Replay, ReplayMode};
+use dujiang_api::postgres::health::{RebuildOutcome, Replay, ReplayMode};
 use dujiang_unit::agent::{self, Action, AgentView, Data, LocalState, Process};
 use dujiang_unit::controller::{proven_candidate, request_rebuild};
 use dujiang_unit::damage::{Detector, FAILURES_MAX, STABLE_MS, is_crash};

@@ -24,10 +24,12 @@ mod upgrades;
 
 use std::collections::BTreeMap;
 
-use dujiang_api::health::ReplicaHealth;
 use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState, OperationStatus};
-use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
-use dujiang_api::rpo::{CurrentRpo, HostStats, ReplicaStats};
+use dujiang_api::postgres::health::ReplicaHealth;
+use dujiang_api::protocol::report::{
+    DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport,
+};
+use dujiang_api::unit::rpo::{CurrentRpo, HostStats, ReplicaStats};
 use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, LastFailover, Phase,
     Placement, SyncSet, Unit, UnitSpec, UnitStatus,

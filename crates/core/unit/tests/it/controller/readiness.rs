@@ -1,6 +1,8 @@
 //! Failover readiness checks.
 
-use dujiang_api::readiness::{Aspect, CertificateStatus, Check, PromotionStats, TestPromotion};
+use dujiang_api::unit::readiness::{
+    Aspect, CertificateStatus, Check, PromotionStats, TestPromotion,
+};
 use dujiang_unit::agent::Process;
 use dujiang_unit::readiness::{
     check_certificates, check_test_promotion, failover_readiness, may_test_promote,

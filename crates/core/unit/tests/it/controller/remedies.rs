@@ -1,7 +1,7 @@
 //! The verdict on a unit, and the ladder of remedies.
 
-use dujiang_api::health::Stall;
-use dujiang_api::verdict::{Health, Part, Remedy};
+use dujiang_api::postgres::health::Stall;
+use dujiang_api::status::verdict::{Health, Part, Remedy};
 use dujiang_unit::controller::verdict;
 use dujiang_unit::path::{HostPath, PartState};
 
@@ -395,7 +395,7 @@ fn remedies_are_rate_limited() {
 #[test]
 fn long_polling_behind_a_sidecar_does_not_block_a_move() {
     let mut harness = Harness::with_parts();
-    harness.context.path.has_sidecars = true;
+    harness.context.path.holds_statements = true;
     harness.request_move("b");
     harness.assert_enters(&Phase::Holding { to: dc("b") });
 

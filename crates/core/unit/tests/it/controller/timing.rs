@@ -1,6 +1,6 @@
 //! Changes of the timing profile, and stalls of the home and of the controller.
 
-use dujiang_api::platform::TimingProfile;
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_unit::controller::mark_stale;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::change_feed::{ChangeFeed, ChangeFeedSpec, FeedState, USER_PREFIX};
+use dujiang_api::unit::change_feed::{ChangeFeed, ChangeFeedSpec, FeedState, USER_PREFIX};
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::edit::{self, edit};

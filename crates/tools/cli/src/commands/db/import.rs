@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use dujiang_api::database_import::{ExternalDatabase, ExternalDatabaseTls};
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::unit::import::{ExternalDatabase, ExternalDatabaseTls};
 use dujiang_commands::context::Context;
 use dujiang_commands::operations::{self, StartOptions};
 use dujiang_database::import::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::migration::{Migration, MigrationSetSpec, keep_line_ends, select_files};
+use dujiang_api::unit::migration::{Migration, MigrationSetSpec, keep_line_ends, select_files};
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::edit::edit;

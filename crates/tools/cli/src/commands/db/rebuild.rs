@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::health::{Quarantine, RebuildRequest};
 use dujiang_api::operation::RequestRebuild;
-use dujiang_api::report::ReplicaState;
+use dujiang_api::postgres::health::{Quarantine, RebuildRequest};
+use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_commands::context::Context;

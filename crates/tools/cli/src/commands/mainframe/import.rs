@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::output::{self, Format};

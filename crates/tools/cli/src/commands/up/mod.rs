@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use dujiang_api::summary::Summary as Verdict;
+use dujiang_api::status::summary::Summary as Verdict;
 use dujiang_api::unit::{RECONCILED, UnitSpec};
 use dujiang_commands::commands::{app, status};
 use dujiang_commands::context::{Context, shutdown_signal};

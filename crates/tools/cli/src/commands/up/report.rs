@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::status::Status;
-use dujiang_api::summary::Summary as Verdict;
+use dujiang_api::status::summary::Summary as Verdict;
 use dujiang_api::unit::Phase;
 use dujiang_client::Client;
 use dujiang_commands::format::seconds;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dujiang_api::migration::Migration;
 use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::unit::migration::Migration;
 use dujiang_client::{Client, Method};
 use dujiang_commands::operations::{self, FollowOptions};
 use dujiang_commands::output::Format;
@@ -39,7 +39,7 @@ const WAIT: FollowOptions = FollowOptions {
 pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), Failure> {
     let client = &platform.client;
     let applications = platform.manifest.applications.iter();
-    for (application, spec) in applications.filter(|(_, spec)| spec.sdk) {
+    for (application, spec) in applications.filter(|(_, spec)| spec.workload().ships_migrations()) {
         let migrations = shipped_migrations(&spec.command).await?;
         let Some(latest) = migrations.last().map(|migration| migration.version) else {
             continue;

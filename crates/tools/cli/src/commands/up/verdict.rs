@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use dujiang_api::status::summary::Subject;
+use dujiang_api::status::verdict::Remedy;
 use dujiang_api::status::{ApplicationState, Status};
-use dujiang_api::summary::Subject;
 use dujiang_api::unit::UnverifiedInterval;
-use dujiang_api::verdict::Remedy;
 use dujiang_client::Client;
 use dujiang_install::{Reporter as _, readiness};
 

@@ -1,7 +1,7 @@
 //! `dujiang app cache`: backs up and restores an application's durable cache.
 
-use dujiang_api::cache::{BackupCache, DurableCacheSpec, RestoreCache};
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::storage::cache::{BackupCache, DurableCacheSpec, RestoreCache};
 use dujiang_types::{AppId, Failure};
 
 use crate::commands::service::print_backups;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};

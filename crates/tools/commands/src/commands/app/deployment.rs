@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
 use dujiang_release::applications::rollout_batches;
 use dujiang_release::project::Project;

@@ -1,7 +1,7 @@
 //! `dujiang app drill`: starts or cancels the recovery drill of a deployed application.
 
-use dujiang_api::command::{DrillCommands, RecoveryDrill};
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::command::{DrillCommands, RecoveryDrill};
 use dujiang_client::Method;
 use dujiang_types::{AppId, Failure, OperationId};
 

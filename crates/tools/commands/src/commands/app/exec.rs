@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use dujiang_api::command::{CommandOutput, ExecCommand};
+use dujiang_api::operation::command::{CommandOutput, ExecCommand};
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
 use dujiang_client::{Client, Error, Method};
 use dujiang_types::{AppId, Failure, OperationId, parse_duration};

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use dujiang_api::application::process::ProcessType;
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, LocalBindings, SECRETS_FILE};
-use dujiang_api::database_access::DatabaseCredentialsRequest;
-use dujiang_api::documents::DOCUMENTS_FILE;
-use dujiang_api::process::ProcessType;
+use dujiang_api::config::documents::DOCUMENTS_FILE;
+use dujiang_api::postgres::access::DatabaseCredentialsRequest;
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, Identity, SigningRequest};
 use dujiang_release::project::Project;

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::command::{BackupVolume, RestartApplication};
+use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_api::operation::command::{BackupVolume, RestartApplication};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_client::Client;
 use dujiang_release::project::{PROJECT_FILE, Project};

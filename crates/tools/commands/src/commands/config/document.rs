@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
-use dujiang_api::documents::{self, DEFAULT_GROUP, SHARED_CONFIG, references};
-use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::config::documents;
+use dujiang_api::config::documents::{DEFAULT_GROUP, SHARED_CONFIG, references};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
 use dujiang_client::Client;
 use dujiang_service::text_file;
 use dujiang_standards::extract_secrets;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use dujiang_api::documents::SHARED_CONFIG;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::ConfigSpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config::ConfigSpec;
+use dujiang_api::config::documents::SHARED_CONFIG;
 use dujiang_client::Client;
 use dujiang_standards::{NacosExport, extract_secrets};
 use dujiang_types::{AppId, Failure, Scope};
@@ -69,7 +69,7 @@ pub(super) async fn run(args: &Args, client: &Client, format: Format) -> Result<
         // `kafka.yaml` configures the clients of a service named kafka, not the service.
         if *application.scope() == scope
             && application.spec.service_generation.is_none()
-            && !application.spec.sdk
+            && application.spec.workload().has_bindings()
         {
             candidates.push(application.metadata.name);
         }

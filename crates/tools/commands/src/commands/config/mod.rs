@@ -6,7 +6,7 @@ mod upload;
 
 use std::collections::BTreeSet;
 
-use dujiang_api::settings::{ConfigSpec, ConfigVersion};
+use dujiang_api::config::{ConfigSpec, ConfigVersion};
 use dujiang_types::Failure;
 
 use crate::context::Context;

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::Kind;
-use dujiang_api::documents::{self, SHARED_CONFIG, Texts, extraction_tag};
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::settings::{self, ConfigSpec, SecretSpec};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::config;
+use dujiang_api::config::documents;
+use dujiang_api::config::documents::{SHARED_CONFIG, Texts, extraction_tag};
+use dujiang_api::config::{ConfigSpec, SecretSpec};
 use dujiang_client::{Client, Method};
 use dujiang_standards::Extracted;
 use dujiang_types::{Failure, FieldErrors};
@@ -79,7 +81,7 @@ impl Upload {
             .map(|(name, value)| name.len() + value.len() * 4 / 3 + ENTRY_OVERHEAD_BYTES)
             .sum();
         for (_, name) in unused {
-            if json!(spec.secrets).to_string().len() + new_bytes > settings::BYTES_MAX {
+            if json!(spec.secrets).to_string().len() + new_bytes > config::BYTES_MAX {
                 spec.secrets.remove(&name);
             }
         }
@@ -93,7 +95,7 @@ impl Upload {
     pub(super) async fn check(&self, client: &Client, owner: &str) -> Result<(), Failure> {
         let mut errors = FieldErrors::default();
         documents::validate(&self.documents, &mut errors);
-        settings::validate("spec.secrets", &self.secrets, &mut errors);
+        config::validate("spec.secrets", &self.secrets, &mut errors);
         if !errors.0.is_empty() {
             return Err(Failure::rejected(format!(
                 "{owner}: {}",

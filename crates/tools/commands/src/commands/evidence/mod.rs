@@ -7,7 +7,7 @@ mod verify;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::archive::Period;
+use dujiang_api::backup::archive::Period;
 use dujiang_client::{Client, Method, Request};
 use dujiang_drill::export_report;
 use dujiang_evidence::{Envelope, EvidenceList, html};

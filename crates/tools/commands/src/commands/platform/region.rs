@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::operation::{Failback, OperationSpec, RecoverUnits};
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
 use dujiang_types::{Failure, HostId, RegionId};
 

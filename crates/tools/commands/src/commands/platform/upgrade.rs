@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::operation::upgrade::{
+    FinalizePlatform, RollBackPlatform, UpgradePlatform, UpgradeProgress,
+};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::status::{HostView, Status};
-use dujiang_api::upgrade::{FinalizePlatform, RollBackPlatform, UpgradePlatform, UpgradeProgress};
 use dujiang_types::version::PlatformVersion;
 use dujiang_types::{Failure, HostId};
 use serde::Serialize;

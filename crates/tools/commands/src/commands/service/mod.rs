@@ -6,8 +6,8 @@ mod view;
 
 use std::path::PathBuf;
 
-use dujiang_api::command::RestartApplication;
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::command::RestartApplication;
 use dujiang_api::service::{
     BackupService, ImportService, RecoverMembers, ReplaceMember, RestoreService,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::instances::UPDATED;
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::service::{CONFIGURED, READY, Service, ServiceClassSpec, ServiceSpec};
 use dujiang_client::Client;
 use dujiang_types::{AppId, DcId, Failure};

@@ -1,8 +1,8 @@
 //! `dujiang service status` and `backups`: tables of a service's conditions, members and backups.
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::bucket::FileBackup;
 use dujiang_api::service::{Service, ServiceMemberState, ServiceSpec};
+use dujiang_api::storage::bucket::FileBackup;
 use dujiang_types::{AppId, Failure};
 
 use crate::context::Context;

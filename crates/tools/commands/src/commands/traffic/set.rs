@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
 use dujiang_client::Client;
 use dujiang_types::{AppId, Failure};
 

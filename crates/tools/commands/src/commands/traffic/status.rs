@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Object;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::traffic_policy::TrafficPolicySpec;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::traffic::policy::TrafficPolicySpec;
 use dujiang_client::Client;
 use dujiang_types::Failure;
 use dujiang_types::scope::name_of;

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::str::FromStr as _;
 
-use dujiang_api::dns::{DnsEndpoint, DnsSpec};
+use dujiang_api::net::dns::{DnsEndpoint, DnsSpec};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Acceptor, AllowedPeers, Role};
 use dujiang_types::{RegionId, Revision};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use dujiang_api::dns::{DnsEndpoint, DnsSpec};
+use dujiang_api::net::dns::{DnsEndpoint, DnsSpec};
 use dujiang_types::{RegionId, Revision};
 use proptest::prelude::*;
 

@@ -3,9 +3,9 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::platform::{RouteLimits, RouteRule};
-use dujiang_api::process::ProcessType;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::application::process::ProcessType;
+use dujiang_api::application::route::{RouteLimits, RouteRule};
 use dujiang_routing::RoutingTable;
 use dujiang_sidecar::{Launch, Options};
 use serde_json::json;

@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use dujiang_api::protocol::GatewayReportRequest;
-use dujiang_api::report::GatewayReport;
-use dujiang_api::tls_certificate::GatewayCertificate;
+use dujiang_api::protocol::report::GatewayReport;
+use dujiang_api::traffic::tls_certificate::GatewayCertificate;
 use dujiang_pki::{Acceptor, AllowedPeers, Identity, Role};
 use dujiang_routing::RoutingTable;
 use http::{Request, Response};

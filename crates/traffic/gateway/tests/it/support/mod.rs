@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use dujiang_api::platform::{CheckDigit, KeyForm, KeySource, RouteRule};
+use dujiang_api::application::route::{CheckDigit, KeyForm, KeySource, RouteRule};
 use dujiang_gateway::{Gateway, HostGateway, Options};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
@@ -111,7 +111,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         restarting: None,
         revoked: [].into(),
         drained: [].into(),
-        proxies: dujiang_api::proxies::TrustedProxies::default(),
+        proxies: dujiang_api::net::proxies::TrustedProxies::default(),
         backends: Vec::new(),
         applications: BTreeMap::from([(
             AppId::new("shop").unwrap(),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use dujiang_api::change_feed::FeedBinding;
+use dujiang_api::unit::change_feed::FeedBinding;
 use dujiang_service::lock;
 use dujiang_types::DcId;
 use futures_util::StreamExt as _;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use dujiang_api::change_feed::{FeedBinding, USER_PREFIX};
+use dujiang_api::unit::change_feed::{FeedBinding, USER_PREFIX};
 use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
 use futures_util::FutureExt as _;

@@ -1,0 +1,447 @@
+//! What an application's instances run, and which revision of it runs in each data center.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_types::isolation::ApplicationFlows;
+use dujiang_types::{AppId, DcId, HostId};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Condition;
+use crate::application::canary::Canary;
+use crate::application::features::{BucketSpec, ReplicatedVolumeSpec};
+use crate::application::member_set::{MemberSetSpec, MemberSetStatus, ServiceBinding};
+use crate::application::process::{
+    GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB,
+};
+use crate::application::singleton::SingletonStatus;
+
+/// The most instances per host, and the offset between the instance numbers of two revisions.
+pub const INSTANCES_MAX: u16 = 32;
+/// The first instance number of workers. The lower numbers belong to the web instances of the two revisions that can
+/// run side by side.
+pub const FIRST_WORKER: u16 = 2 * INSTANCES_MAX;
+/// The instance number under which release and scheduled commands log.
+pub const COMMAND_NUMBER: u16 = 4 * INSTANCES_MAX;
+/// The condition that is true once the current spec has been ready in every data center.
+pub const UPDATED: &str = "Updated";
+/// The environment variable in which an agent passes an [`InstanceTemplate`] to a sidecar, as JSON.
+pub const ENV_TEMPLATE: &str = "DUJIANG_TEMPLATE";
+
+/// The fields of an application's spec whose change replaces its instances.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct InstanceTemplate {
+    /// The executable of the web process; empty if there is none.
+    pub command: String,
+    /// The container image; `None` for a process.
+    pub image: Option<String>,
+    /// The release that provides the instances' files.
+    pub release: Option<ReleaseRef>,
+    /// The arguments of the command.
+    pub args: Vec<String>,
+    /// Additional environment variables of the application's processes, by name.
+    pub env: BTreeMap<String, String>,
+    /// The text files that are placed in each instance's working directory, by relative path.
+    pub files: BTreeMap<String, String>,
+    /// The URL path that is requested to check whether an instance is ready.
+    pub probe: Option<String>,
+    /// The URL path at which an instance serves Prometheus metrics.
+    pub metrics: Option<String>,
+    /// Memory limit in MiB.
+    pub memory_mib: Option<u32>,
+    /// CPU limit in thousandths of a core.
+    pub cpu_millis: Option<u32>,
+    /// The other applications that the instances call.
+    pub services: Vec<AppId>,
+    /// Workers, scheduled commands and the release command, by name.
+    pub processes: BTreeMap<String, ProcessSpec>,
+    /// Seconds that a stopping process has to finish its work.
+    pub grace_period_s: Option<u32>,
+    /// The object storage bucket that the application declares for its instances, if any.
+    pub bucket: Option<BucketSpec>,
+    /// The persistent directory that the instances see at `/volume`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<ReplicatedVolumeSpec>,
+    /// Whether the command runs once in the whole platform.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub singleton: bool,
+    /// The ports, scripts and volume of the members, if the command runs as one member in each data center.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetSpec>,
+    /// The services that the instances use, each with its class.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub uses: BTreeMap<String, Option<String>>,
+    /// Seconds that a new instance has to become ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_timeout_s: Option<u32>,
+}
+
+impl InstanceTemplate {
+    /// The time that a stopping process has to finish its work.
+    pub fn grace_period(&self) -> Duration {
+        Duration::from_secs(self.grace_period_s.unwrap_or(GRACE_PERIOD_S_DEFAULT).into())
+    }
+
+    /// The time that a new instance has to become ready.
+    pub fn start_timeout(&self) -> Duration {
+        Duration::from_secs(
+            self.start_timeout_s
+                .unwrap_or(START_TIMEOUT_S_DEFAULT)
+                .into(),
+        )
+    }
+
+    /// Whether the process with this name, `web` or a worker, runs once in the whole platform.
+    pub fn is_singleton(&self, process: &str) -> bool {
+        match self.processes.get(process) {
+            Some(spec) => spec.singleton,
+            None => process == WEB && self.singleton,
+        }
+    }
+
+    /// Whether one host must hold the singleton lease: for a singleton, or as the only writer of the volume.
+    pub fn needs_lease(&self) -> bool {
+        self.singleton
+            || self.processes.values().any(|process| process.singleton)
+            || self.volume.is_some()
+    }
+
+    /// Returns a copy of this template that runs `command`, a program with its arguments, with the same code,
+    /// environment and limits. The copy has no probe, metrics path or further processes.
+    #[must_use]
+    pub fn with_command(&self, command: &[String]) -> Self {
+        Self {
+            command: command.first().cloned().unwrap_or_default(),
+            args: command.iter().skip(1).cloned().collect(),
+            probe: None,
+            metrics: None,
+            processes: BTreeMap::new(),
+            singleton: false,
+            members: None,
+            ..self.clone()
+        }
+    }
+}
+
+/// The instances of one worker process in an [`InstanceSet`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkerGroup<'a> {
+    /// The name of the process.
+    pub name: &'a str,
+    /// The worker's program and arguments.
+    pub command: &'a [String],
+    /// The instance numbers of the worker's instances.
+    pub numbers: Range<u16>,
+}
+
+/// A release whose signature the control plane has verified.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseRef {
+    /// The release's name.
+    pub name: String,
+    /// The SHA-256 of its package in hexadecimal, which each host verifies.
+    pub package_sha256: String,
+}
+
+/// Builds the `PATH` variable for an application's project in `dir`. The programs of the project's Python and Node.js
+/// dependencies come before the system's programs.
+pub fn search_path(dir: &Path) -> String {
+    let dir = dir.display();
+    format!("{dir}/.venv/bin:{dir}/node_modules/.bin:/usr/local/bin:/usr/bin:/bin")
+}
+
+impl ReleaseRef {
+    /// The directory, within `application_dir`, into which a host unpacks this release.
+    pub fn dir(&self, application_dir: &Path) -> PathBuf {
+        application_dir.join("releases").join(&self.package_sha256)
+    }
+}
+
+/// The instances of one revision on each of an application's hosts in a data center.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceSet {
+    /// The revision that these instances run.
+    pub revision: u64,
+    /// The number of the first instance: 0 or [`INSTANCES_MAX`]. Numbers determine names and ports.
+    pub first: u16,
+}
+
+impl InstanceSet {
+    /// The instance numbers that `count` instances of this set use, consecutive from `first`. The numbers determine the
+    /// instances' names and ports.
+    pub fn numbers(self, count: u16) -> Range<u16> {
+        self.first..self.first + count
+    }
+
+    /// Returns the instance set for the next `revision`. The new set uses the other range of instance numbers, and thus
+    /// other ports, so that both sets can run side by side during an update.
+    #[must_use]
+    pub fn successor(self, revision: u64) -> Self {
+        Self {
+            revision,
+            first: if self.first == 0 { INSTANCES_MAX } else { 0 },
+        }
+    }
+}
+
+/// An application's instances in one data center: the set that serves requests, and possibly a second set of another
+/// revision during an update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataCenterInstances {
+    /// The set of instances that currently receives the application's requests in this data center.
+    pub serving: InstanceSet,
+    /// A second set: one that is starting, a canary, or one that was just replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle: Option<InstanceSet>,
+}
+
+/// One numbered version of what an application's instances run, such as the command, environment and limits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceRevision {
+    /// The revision's number. The number increases with each new template, and is at least the generation of the spec
+    /// at that time.
+    pub number: u64,
+    /// The template from which the revision's instances are started.
+    pub template: InstanceTemplate,
+}
+
+/// The placement of an application on one host, with the ports that are allocated to the application there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstancePlacement {
+    /// The host's data center.
+    pub dc: DcId,
+    /// Whether the host holds a replica of one of the application's units, and therefore must run the application.
+    pub has_replica: bool,
+    /// Whether the host can mount the application's volume, because the host belongs to the object store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_mount: bool,
+    /// The port of the application's cache or of its member. The port is reserved even if the application has neither.
+    pub cache_port: u16,
+    /// The ports of the web instances on this host. Each instance has two consecutive entries, so that two revisions
+    /// can run side by side.
+    pub ports: Vec<u16>,
+}
+
+impl InstancePlacement {
+    /// The number of ports that each instance reserves. An update runs the old and the new revision side by side.
+    pub const PORTS_PER_INSTANCE: usize = 2;
+
+    /// The port of the instance with this number; `None` for a worker, and until one is allocated.
+    pub fn port(&self, number: u16) -> Option<u16> {
+        let instance = usize::from(number % INSTANCES_MAX);
+        let set = usize::from(number / INSTANCES_MAX);
+        if number >= FIRST_WORKER {
+            return None;
+        }
+
+        self.ports
+            .get(instance * Self::PORTS_PER_INSTANCE + set)
+            .copied()
+    }
+}
+
+/// A Kubernetes Pod of the application that is ready to receive requests from a gateway.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Endpoint {
+    /// The host whose agent manages the Pod, and whose gateway sends requests to the Pod.
+    pub host: HostId,
+    /// The revision of the application that the Pod runs.
+    pub revision: u64,
+    /// The address at which the Pod accepts connections.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+}
+
+/// The status of an application: which revisions run, on which hosts, and whether the current spec has been rolled out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ApplicationStatus {
+    /// The generation of the spec that the conditions describe.
+    pub observed_generation: u64,
+    /// The application's revisions whose instances are running or are about to start.
+    pub revisions: Vec<InstanceRevision>,
+    /// The highest revision so far. A number is never reused, because stopping instances still report it.
+    pub last_revision: u64,
+    /// The highest revision that a restart has retired. Revisions up to this number are replaced even if their template
+    /// is current.
+    pub retired_revision: u64,
+    /// The revision of a canary whose release command has not succeeded. Its instances do not start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_revision: Option<u64>,
+    /// The revision that is being rolled out, or was rolled out last. Absent unless the application has singletons.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_revision: Option<u64>,
+    /// Which host runs the application's singletons. Absent if the application has never had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub singleton: Option<SingletonStatus>,
+    /// Where the application's members run, and which applications use them. Absent without members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberSetStatus>,
+    /// How the application reaches the services that it uses, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub bindings: BTreeMap<String, ServiceBinding>,
+    /// For each service that the application cannot use, the reason and the remedy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub binding_errors: BTreeMap<String, String>,
+    /// By scheduled process, when its last run was started, or else when its schedule took effect.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub scheduled_at: BTreeMap<String, Timestamp>,
+    /// The hosts that run the application's instances. No other host receives the application's keys, secrets or
+    /// releases.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<HostId, InstancePlacement>,
+    /// The reason why some of the application's instances have no suitable host, and the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement_error: Option<String>,
+    /// For each data center, the set of instances that serves requests, and any second set during an update.
+    pub data_centers: BTreeMap<DcId, DataCenterInstances>,
+    /// The new revision that runs beside the stable revision while a rollout evaluates it; absent if there is no
+    /// canary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
+    /// The application's ready Kubernetes Pods. They are listed because a Pod's address cannot be derived from the
+    /// placement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<Endpoint>,
+    /// The network flows that the flow policy allows for the application.
+    #[serde(skip_serializing_if = "ApplicationFlows::is_empty")]
+    pub flows: ApplicationFlows,
+    /// The `Updated` condition: `Unknown` while a rollout progresses, and `False` if it fails.
+    pub conditions: Vec<Condition>,
+}
+
+impl ApplicationStatus {
+    /// The application's instances in a data center. A data center without an entry runs the current spec, as revision
+    /// 0.
+    pub fn instances_in(&self, dc: &DcId) -> DataCenterInstances {
+        let initial = DataCenterInstances {
+            serving: InstanceSet {
+                revision: 0,
+                first: 0,
+            },
+            idle: None,
+        };
+        self.data_centers.get(dc).copied().unwrap_or(initial)
+    }
+
+    /// The set of instances that runs the canary's revision in a data center; `None` if there is no canary, or the data
+    /// center has no such set.
+    pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
+        let revision = self.canary.as_ref()?.revision;
+        let DataCenterInstances { serving, idle } = self.instances_in(dc);
+        idle.into_iter()
+            .chain([serving])
+            .find(|set| set.revision == revision)
+    }
+
+    /// Returns the number of the revision that runs `template`, and adds a revision if there is none. `generation` is
+    /// the generation of the application's spec.
+    pub fn revision_for(&mut self, template: &InstanceTemplate, generation: u64) -> u64 {
+        if let Some(known) = self
+            .revisions
+            .iter()
+            .find(|known| known.number > self.retired_revision && known.template == *template)
+        {
+            return known.number;
+        }
+
+        let number = generation.max(self.last_revision + 1);
+        self.last_revision = number;
+        self.revisions.push(InstanceRevision {
+            number,
+            template: template.clone(),
+        });
+        number
+    }
+
+    /// Whether any revision of the application needs the singleton lease.
+    pub fn needs_lease(&self) -> bool {
+        self.revisions
+            .iter()
+            .any(|revision| revision.template.needs_lease())
+    }
+
+    /// The host that should run the application's singletons now.
+    pub fn singleton_host(&self) -> Option<&HostId> {
+        self.singleton.as_ref()?.active_host()
+    }
+
+    /// Whether `host` should mount the application's volume.
+    pub fn mounts_on(&self, host: &HostId) -> bool {
+        self.placement
+            .get(host)
+            .is_some_and(|placement| placement.can_mount)
+            && self.singleton_host() == Some(host)
+    }
+
+    /// Whether the process with this name, `web` or a worker, is a singleton in the revision of `set`.
+    pub fn is_singleton(&self, set: InstanceSet, process: &str) -> bool {
+        self.template(set.revision)
+            .is_some_and(|template| template.is_singleton(process))
+    }
+
+    /// Whether `host` has instances of the process with this name in `set`. A singleton needs the lease, and a process
+    /// with a volume needs the mount.
+    pub fn has_process_on(&self, host: &HostId, set: InstanceSet, process: &str) -> bool {
+        let volume = self
+            .template(set.revision)
+            .and_then(|template| template.volume);
+
+        (volume.is_none() || self.mounts_on(host))
+            && (!self.is_singleton(set, process) || self.singleton_host() == Some(host))
+    }
+
+    /// Gives the member with this index an empty volume, on a host that the placement chooses again.
+    pub fn replace_member(&mut self, index: usize) {
+        let set = self.members.as_mut();
+        let Some(member) = set.and_then(|set| set.routes.members.get_mut(index)) else {
+            return;
+        };
+
+        member.volume += 1;
+        member.address = None;
+        if let Some(host) = member.host.take() {
+            self.placement.remove(&host);
+        }
+    }
+
+    /// The host with the volume of the member in `dc`; `None` until a host has been chosen.
+    pub fn member_host(&self, dc: &DcId) -> Option<&HostId> {
+        let mut members = self.members.as_ref()?.routes.members.iter();
+        members.find(|member| member.dc == *dc)?.host.as_ref()
+    }
+
+    /// Whether each service that `template` uses has created the application's account.
+    pub fn has_accounts(&self, template: &InstanceTemplate) -> bool {
+        let has_account = |name| {
+            self.bindings
+                .get(name)
+                .is_some_and(|binding| binding.has_account)
+        };
+        template.uses.keys().all(has_account)
+    }
+
+    /// Whether any revision of the application runs on Kubernetes.
+    pub fn has_pods(&self) -> bool {
+        self.revisions
+            .iter()
+            .any(|revision| revision.template.image.is_some())
+    }
+
+    /// What the instances of a revision run, such as command and environment; `None` if the status does not list that
+    /// revision.
+    pub fn template(&self, revision: u64) -> Option<&InstanceTemplate> {
+        self.revisions
+            .iter()
+            .find(|kept| kept.number == revision)
+            .map(|kept| &kept.template)
+    }
+}
