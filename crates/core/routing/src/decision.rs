@@ -11,6 +11,7 @@ use dujiang_api::application::canary::CanaryTraffic;
 use dujiang_api::application::route::{
     KeyForm, KeySource, RouteLimits, RouteRule, SessionAffinity,
 };
+use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::storage::cache::CacheRoute;
 use dujiang_api::traffic::policy::TrafficPolicySpec;
@@ -118,6 +119,7 @@ pub struct CompiledApplication {
     pub(crate) canary_callers: BTreeSet<AppId>,
     /// Whether the application runs behind sidecars.
     pub has_sidecars: bool,
+    pub(crate) connector: Connector,
     /// Whether the web process is a singleton.
     pub is_singleton: bool,
     /// Whether the application's environment is in the DMZ.
@@ -176,7 +178,8 @@ impl CompiledApplication {
                 BTreeSet::new()
             },
             cache: route.cache,
-            has_sidecars: route.has_sidecars,
+            connector: route.connector,
+            has_sidecars: route.connector == Connector::Sidecar,
             is_singleton: route.is_singleton,
             is_in_dmz: route.is_in_dmz,
             metrics: route.metrics.clone(),
@@ -387,7 +390,7 @@ impl CompiledTable {
                 .enumerate()
                 .filter(|(_, unit)| unit.application == index);
             application.only_unit = match (own.next(), own.next()) {
-                (Some((unit, _)), None) if route.has_sidecars => Some(unit),
+                (Some((unit, _)), None) if application.has_sidecars => Some(unit),
                 _ => None,
             };
             hostnames.extend(

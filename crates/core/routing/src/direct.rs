@@ -201,7 +201,7 @@ impl CompiledTable {
             instances,
             grants: grants.cloned().collect(),
             is_private: route.is_private,
-            has_sidecars: route.has_sidecars,
+            connector: route.connector,
             has_local_cache: route.has_local_cache,
             is_in_dmz: route.is_in_dmz,
             metrics: route.metrics.clone(),

@@ -81,7 +81,7 @@ fn exposed_route(application: &CompiledApplication) -> ApplicationRoute {
     ApplicationRoute {
         routes,
         is_private: application.is_private || !application.is_in_dmz,
-        has_sidecars: application.has_sidecars,
+        connector: application.connector,
         ..ApplicationRoute::default()
     }
 }

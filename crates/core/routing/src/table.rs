@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use dujiang_api::application::canary::CanaryTraffic;
 use dujiang_api::application::member_set::{MemberRoutes, PublishedPort};
 use dujiang_api::application::route::RouteRule;
+use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::net::dns::DnsTable;
 use dujiang_api::net::proxies::TrustedProxies;
@@ -109,7 +110,9 @@ pub struct ApplicationRoute {
     /// Whether the application is excluded from requests for hostnames that no application owns.
     pub is_private: bool,
     /// Whether the application runs behind sidecars, rather than on the SDK.
-    pub has_sidecars: bool,
+    #[serde(rename = "has_sidecars", with = "connector_flag")]
+    #[schema(value_type = bool, default = false)]
+    pub connector: Connector,
     /// Whether each host has a cache of its own, which is coherent only if one host serves all requests of a unit.
     pub has_local_cache: bool,
     /// Whether the web process is a singleton, whose requests wait while its instance is being replaced.
@@ -134,6 +137,33 @@ pub struct ApplicationRoute {
     /// The TCP port of the application's members that gateways publish.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishedRoute>,
+}
+
+/// The wire form of a [`Connector`]: `true` for a sidecar.
+pub(crate) mod connector_flag {
+    use dujiang_api::application::workload::Connector;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    pub(crate) fn serialize<S: Serializer>(
+        connector: &Connector,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bool(*connector == Connector::Sidecar)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Connector, D::Error> {
+        Ok(if bool::deserialize(deserializer)? {
+            Connector::Sidecar
+        } else {
+            Connector::Sdk
+        })
+    }
 }
 
 /// The routing table's entry for a published TCP port.

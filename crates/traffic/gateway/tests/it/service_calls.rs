@@ -9,6 +9,7 @@ use axum::body::Body;
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::route::RouteLimits;
+use dujiang_api::application::workload::Connector;
 use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
 use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::table::{ApplicationRoute, Grant};
@@ -47,7 +48,7 @@ fn table(version: u64, instance: SocketAddr) -> RoutingTable {
 
     for name in ["front", "intruder"] {
         let route = ApplicationRoute {
-            has_sidecars: true,
+            connector: Connector::Sidecar,
             ..ApplicationRoute::default()
         };
         table.applications.insert(AppId::new(name).unwrap(), route);

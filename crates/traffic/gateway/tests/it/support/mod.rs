@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dujiang_api::application::route::{CheckDigit, KeyForm, KeySource, RouteRule};
+use dujiang_api::application::workload;
 use dujiang_gateway::{Gateway, HostGateway, Options};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
@@ -142,7 +143,7 @@ pub(crate) fn sidecar_table(version: u64, instances: &[SocketAddr]) -> RoutingTa
     table.units.truncate(1);
 
     let route = shop(&mut table);
-    route.has_sidecars = true;
+    route.connector = workload::Connector::Sidecar;
     route.routes = vec![plain_rule("/")];
     table
 }
