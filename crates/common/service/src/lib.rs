@@ -20,6 +20,7 @@ pub mod ports;
 pub mod proc;
 pub mod process;
 pub mod proxy_protocol;
+pub mod retry;
 pub mod s3;
 pub mod sandbox;
 pub mod shares;
