@@ -39,9 +39,7 @@ pub(crate) async fn start(
         pipeline: pipeline.clone(),
         commit: Some(artifacts::digest(&staging).await?),
         trusted_upload: is_trusted_uploader(cluster, caller),
-        // The previous version of Dujiang refuses this parameter.
-        shares_workspace: !cluster.is_platform_upgrading()
-            && artifacts::is_maven_project(&staging).await?,
+        shares_workspace: artifacts::is_maven_project(&staging).await?,
     };
 
     let mut run = controller_operation(

@@ -120,7 +120,7 @@ async fn build_request(
         scope: pipeline.scope().clone(),
         application: selected_application(&pipeline).map(str::to_owned),
         workspace: workspaces::shared(cluster, &pipeline, run).await?,
-        is_layered: !cluster.is_platform_upgrading(),
+        is_layered: true,
     })
 }
 

@@ -148,13 +148,6 @@ pub(super) async fn check_allowed(cluster: &Cluster, application: &Application) 
         )));
     }
 
-    // An agent of the previous version cannot decode the outage's task.
-    if cluster.is_platform_upgrading() {
-        return Err(rejected(
-            "a recovery drill cannot run during an upgrade of the platform; try again when the upgrade is finalized",
-        ));
-    }
-
     let name = application.name();
     if !application.spec.workload().has_bindings() {
         return Err(rejected(format!(
