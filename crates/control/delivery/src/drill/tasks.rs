@@ -27,8 +27,8 @@ const ENV_URL: &str = "APPLICATION_URL";
 /// A planned drill, during one attempt at a step.
 pub(super) struct Drill<'a> {
     pub(super) cluster: &'a Cluster,
-    pub(super) application: &'a Application,
-    pub(super) plan: &'a Plan,
+    pub(super) application: Application,
+    pub(super) plan: Plan,
 }
 
 impl Drill<'_> {
@@ -101,7 +101,7 @@ impl Drill<'_> {
         template.volume = None;
 
         let command = Command {
-            application: self.application,
+            application: &self.application,
             template: &template,
             process,
             is_logged: true,

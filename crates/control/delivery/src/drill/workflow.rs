@@ -34,7 +34,7 @@ use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 
 use super::plan::{DrillState, Plan};
-use super::steps::{DrillStep, Observation, observe, step_age_s};
+use super::steps::{self, Attempt, Observation, step_age_s};
 use super::tasks::CHECK_TIMEOUT_S;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,6 +42,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const QUIET_S: i64 = 15;
 /// The limits of a drill, which its report states.
 const CAVEAT: &str = "the team wrote the load and the check; gateways, buckets, machines and the network were not interrupted";
+
+/// The steps in their order. A step's discriminant is its index in the workflow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DrillStep {
+    Queue,
+    Prepare,
+    WarmUp,
+    Outage,
+    Failover,
+    Sustain,
+    Resume,
+    Check,
+    Recover,
+}
 
 pub(super) struct DrillWorkflow;
 
@@ -96,18 +110,24 @@ impl Workflow for DrillWorkflow {
         operation: &mut Operation,
         state: &mut DrillState,
     ) -> ApiResult<Progress> {
-        if step == DrillStep::Queue {
-            return Ok(match ctx.queue(environment_lock(params), operation).older {
-                Some(older) => wait(
-                    operation,
-                    format!("queued behind {}", older.name()),
-                    ctx.cluster.now(),
-                ),
-                None => Progress::Done,
-            });
-        }
+        let attempt = Attempt {
+            cluster: &ctx.cluster,
+            params,
+            operation,
+            state,
+        };
+        let observation = match step {
+            DrillStep::Queue => return Ok(take_turn(ctx, params, operation)),
+            DrillStep::Prepare => Box::pin(attempt.prepare()).await,
+            DrillStep::WarmUp => Box::pin(attempt.warm_up()).await,
+            DrillStep::Outage => Box::pin(attempt.under_load(steps::outage)).await,
+            DrillStep::Failover => Box::pin(attempt.under_load(steps::failover)).await,
+            DrillStep::Sustain => Box::pin(attempt.under_load(steps::sustain)).await,
+            DrillStep::Resume => Box::pin(attempt.under_load(steps::resume)).await,
+            DrillStep::Check => Box::pin(attempt.check()).await,
+            DrillStep::Recover => Box::pin(attempt.recover()).await,
+        };
 
-        let observation = Box::pin(observe(&ctx.cluster, params, step, operation, state)).await;
         let now = ctx.cluster.now();
         let age_s = step_age_s(operation, now);
         let current = &Self::STEPS[step as usize];
@@ -155,6 +175,17 @@ impl Workflow for DrillWorkflow {
             );
         }
         Ok(Progress::Waiting)
+    }
+}
+
+fn take_turn(ctx: &Context, params: &RecoveryDrill, operation: &mut Operation) -> Progress {
+    match ctx.queue(environment_lock(params), operation).older {
+        Some(older) => wait(
+            operation,
+            format!("queued behind {}", older.name()),
+            ctx.cluster.now(),
+        ),
+        None => Progress::Done,
     }
 }
 

@@ -206,7 +206,15 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         match step {
             RolloutStep::Check => first_rollout::suspend(ctx, release, progress).await,
             RolloutStep::Queue => first_rollout::remove(ctx, release, progress).await,
-            _ => end_canary(ctx, progress).await,
+            RolloutStep::Expand
+            | RolloutStep::Release
+            | RolloutStep::Start
+            | RolloutStep::Verify
+            | RolloutStep::Analyze
+            | RolloutStep::Switch
+            | RolloutStep::Finalize
+            | RolloutStep::Contract
+            | RolloutStep::Record => end_canary(ctx, progress).await,
         }
     }
 }
@@ -413,7 +421,12 @@ async fn advance<P: RolloutRequest>(
                 operation,
             )?;
         }
-        _ => {}
+        // These steps have nothing to do unless a condition above holds.
+        RolloutStep::Queue
+        | RolloutStep::Release
+        | RolloutStep::Analyze
+        | RolloutStep::Switch
+        | RolloutStep::Contract => {}
     }
 
     Ok(Progress::Done)

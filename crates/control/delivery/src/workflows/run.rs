@@ -213,7 +213,9 @@ async fn follow(
                 return Err(rejected(format!("{host} cannot run the build: {cause}")));
             }
             TaskState::Running(Value::Null) => return Ok(Progress::Waiting),
-            _ if matches!(step, RunStep::Start) => return Ok(Progress::Done),
+            TaskState::Running(_) | TaskState::Succeeded(_) if matches!(step, RunStep::Start) => {
+                return Ok(Progress::Done);
+            }
             TaskState::Running(reported) | TaskState::Succeeded(reported) => {
                 serde_json::from_value(reported).map_err(ApiError::internal)?
             }
