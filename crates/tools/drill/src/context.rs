@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
-use dujiang_client::{Client, Method};
+use dujiang_client::Client;
 use dujiang_hooks::Hook;
 use dujiang_hooks::environment::Environment;
-use dujiang_hooks::journal::now_us;
 use dujiang_hooks::protocol::WorkloadRequest;
-use dujiang_local::processes;
-use dujiang_types::{DcId, Failure};
+use dujiang_types::Failure;
 use jiff::Timestamp;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep_until};
@@ -27,8 +25,6 @@ use crate::scenario::Options;
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a drill waits for the platform to recover. This allows for base backups of the rejoining replicas.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
-/// Allowance for an agent to restart and kill its host's processes, which a remote drill cannot observe.
-const KILL_TIME: Duration = Duration::from_millis(500);
 pub(crate) const CANCELLED: &str = "the drill was cancelled";
 
 pub(crate) struct DrillContext<'a> {
@@ -107,66 +103,5 @@ impl DrillContext<'_> {
             .cancel
             .run_until_cancelled(sleep_until(deadline))
             .await;
-    }
-
-    /// Asks the agents to inject the fault that the operation describes. Returns the time at which the fault takes
-    /// effect, `delay` after the request.
-    pub(crate) async fn inject_through_api(
-        &mut self,
-        operation: &Operation,
-        delay: Duration,
-    ) -> Result<Instant, Failure> {
-        self.fault.injected_us = now_us();
-        self.client
-            .request(
-                Method::POST,
-                &format!("/v1/operations/{}/fault", operation.name()),
-            )
-            .send()
-            .await?;
-
-        let injected_at = Instant::now() + delay;
-        if !delay.is_zero() {
-            sleep_until(injected_at + KILL_TIME).await;
-        }
-
-        self.fault.dead_us = now_us();
-        Ok(injected_at)
-    }
-
-    /// Simulates a power failure of data centers on a local platform by killing their processes, and returns the time
-    /// of the injection. Records the fault in the operation and the report. The data centers stay off until
-    /// `power_failure` is dropped.
-    pub(crate) fn power_off(
-        &mut self,
-        operation: &mut Operation,
-        data_centers: Vec<DcId>,
-    ) -> Result<Instant, Failure> {
-        let names = data_centers
-            .iter()
-            .map(DcId::as_str)
-            .collect::<Vec<_>>()
-            .join(" and ");
-        let failed = |error| Failure::because(format!("cannot power off {names}"), &error);
-
-        // Count the processes before the power-off, because the supervisor then starts killing them too.
-        for dc in &data_centers {
-            self.report.killed += processes::find(&self.environment.data, Some(dc))
-                .map_err(failed)?
-                .len();
-        }
-
-        self.event(
-            operation,
-            "injected",
-            &format!("killing the {} processes of {names}", self.report.killed),
-        );
-
-        let injected_at = Instant::now();
-        self.fault.injected_us = now_us();
-        self.power_failure =
-            Some(PowerFailure::inject(&self.environment.data, data_centers).map_err(failed)?);
-        self.fault.dead_us = now_us();
-        Ok(injected_at)
     }
 }

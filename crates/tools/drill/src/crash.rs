@@ -1,22 +1,15 @@
 //! Scenarios that automatic failover must handle: the loss of a data center and the crash of a primary.
 
-use std::io;
-use std::time::Duration;
-
 use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
-use dujiang_api::operation::drill::HostFault;
 use dujiang_api::status::Status;
-use dujiang_hooks::journal::now_us;
 use dujiang_hooks::protocol::WorkloadRequest;
-use dujiang_local::processes;
 use dujiang_types::{DcId, Failure, UnitId};
-use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};
-use crate::faults::is_local;
 use crate::health::{ClientExt as _, Goal};
+use crate::injector;
 use crate::outage::{self, UnitOutage};
 
 /// The recovery time objectives against which a drill measures an outage, in milliseconds, for each kind of fault.
@@ -60,19 +53,8 @@ pub(crate) async fn dc_loss(
     });
     context.fault.dc = Some(dc.clone());
 
-    let injected_at = if is_local(&context.environment.data) {
-        context.power_off(operation, vec![dc.clone()])?
-    } else {
-        context.event(
-            operation,
-            "injected",
-            &format!("killing the processes on the hosts of {dc}"),
-        );
-        context
-            .inject_through_api(operation, HostFault::POWER_OFF_DELAY)
-            .await?
-    };
-
+    let injected_at =
+        injector::power_off(context, operation, dc.as_str(), vec![dc.clone()]).await?;
     await_failover(context, operation, before, injected_at, |unit| {
         before.units[unit].unit.status.home == *dc
     })
@@ -87,29 +69,7 @@ pub(crate) async fn primary_crash(
 ) -> Result<(), Failure> {
     let home = &before.units[unit].unit.status.home;
     context.report.subject = format!("{} in {home}", context.report.subject);
-    context.event(
-        operation,
-        "injected",
-        &format!("killing the primary of {unit} in {home}"),
-    );
-
-    if is_local(&context.environment.data) {
-        let failed = |error: io::Error| {
-            Failure::because(
-                format!("cannot kill the primary of {unit} in {home}"),
-                &error,
-            )
-        };
-        let postmaster =
-            processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
-        let postmaster = postmaster.ok_or_else(|| failed(io::Error::other("it is not running")))?;
-        context.fault.injected_us = now_us();
-        postmaster.signal(Signal::SIGKILL).map_err(failed)?;
-    } else {
-        context
-            .inject_through_api(operation, Duration::ZERO)
-            .await?;
-    }
+    injector::kill_primary(context, operation, unit, home).await?;
 
     context.report.killed = 1;
     context.report.limit_ms = Some(Objectives::of(context.report.timing).primary_crash);

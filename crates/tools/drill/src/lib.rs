@@ -8,6 +8,7 @@ mod crash;
 mod evidence;
 pub mod faults;
 pub mod health;
+mod injector;
 pub mod lock;
 mod moves;
 mod operation;

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::datacenter::DataCenterSpec;
-use dujiang_api::operation::drill::HostFault;
 use dujiang_api::operation::{
     ForcePromote, Operation, OperationSpec, OperationState, PARENT_LABEL, RecoverUnits,
 };
@@ -24,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use crate::context::{DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
 use crate::faults::{Freeze, is_local};
 use crate::health::{ClientExt as _, Goal};
-use crate::outage;
+use crate::{injector, outage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -89,8 +88,7 @@ pub(crate) async fn run(
         .filter(|name| lost.contains(&before.units[*name].unit.status.home))
         .collect();
 
-    let is_local = is_local(&context.environment.data);
-    let injected_at = if is_local {
+    let freezes = if is_local(&context.environment.data) {
         // Stall only units whose failure domain is a data center. For any other unit, frozen remote replicas would
         // block commits instead of losing them.
         let mut stalled = affected.clone();
@@ -98,18 +96,12 @@ pub(crate) async fn run(
             before.units[*name].unit.spec.failure_domain == FailureDomain::DataCenter
         });
 
-        let _freezes = stall_replication(context, &stalled, &survivors, lag).await?;
-        context.power_off(operation, lost)?
+        stall_replication(context, &stalled, &survivors, lag).await?
     } else {
-        context.event(
-            operation,
-            "injected",
-            &format!("killing the processes on the hosts of {region}"),
-        );
-        context
-            .inject_through_api(operation, HostFault::POWER_OFF_DELAY)
-            .await?
+        Vec::new()
     };
+    let injected_at = injector::power_off(context, operation, region.as_str(), lost).await?;
+    drop(freezes);
     context.notify_workload(WorkloadRequest::AfterFault).await?;
 
     for name in affected {
@@ -130,11 +122,7 @@ pub(crate) async fn run(
     (context.progress)("serving without the region");
     context.sleep_until(Instant::now() + context.duration).await;
 
-    if !is_local {
-        let path = format!("/v1/operations/{}/fault", operation.name());
-        context.client.request(Method::DELETE, &path).send().await?;
-    }
-    Ok(())
+    injector::withdraw(context, operation).await
 }
 
 fn connect_as(client: &Client, certificate: &Path) -> Result<Client, Failure> {

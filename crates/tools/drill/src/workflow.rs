@@ -195,7 +195,7 @@ impl Driver for DrillDriver<'_> {
         match step.id {
             DrillStep::Prepare => self.context.workload = None,
             DrillStep::Inject => self.context.power_failure = None,
-            _ => {}
+            DrillStep::Recover | DrillStep::Verify | DrillStep::Report => {}
         }
         Ok(())
     }
