@@ -323,8 +323,6 @@ BEGIN
         RAISE EXCEPTION 'postings cannot be deleted now: %', obstacle;
     END IF;
 
-    PERFORM lock_out_version_0_1();
-
     doomed := ARRAY(
         SELECT candidate
         FROM (

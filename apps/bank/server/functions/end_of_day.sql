@@ -14,27 +14,6 @@ LANGUAGE sql IMMUTABLE AS $$
     SELECT kind NOT IN ('interest', 'interest_tax', 'shortfall', 'collection')
 $$;
 
--- Trigger function that records the debt of a loan that an instance of version 0.1 writes off during an upgrade. That
--- version only posts the write-off and closes the account.
-CREATE OR REPLACE FUNCTION record_write_off_on_closure()
-RETURNS trigger
-LANGUAGE plpgsql AS $$
-BEGIN
-    UPDATE public.loan_state
-    SET written_off_on = until, is_recoverable = true
-    WHERE account = NEW.account
-        AND written_off_on IS NULL
-        AND EXISTS (
-            SELECT FROM public.account_entries AS entries
-            WHERE entries.account = NEW.account
-                AND booking_day = loan_state.until
-                AND (SELECT kind FROM public.postings WHERE postings.posting = entries.posting) = 'write_off'
-        );
-
-    RETURN NULL;
-END
-$$;
-
 -- The accounts that a step of end of day has set aside, and that have not caught up yet.
 CREATE OR REPLACE VIEW skipped_accounts AS
 SELECT account, step, since, next_day, error, retried_on

@@ -103,28 +103,15 @@ FROM postings;
 
 -- All entries, for queries that read the whole ledger. A condition on this view does not avoid a full scan.
 --
--- Version 0.1 reads only this view, and must keep its plans until the ledger is converted. The inline entries are
--- therefore a separate subquery, which the planner knows to be empty. Without that subquery, PostgreSQL 15 would expect
--- to sort all postings, and would not read `entry_rows` in index order.
+-- The inline entries are a separate subquery, which the planner knows to be empty until the ledger is converted.
+-- Without that subquery, PostgreSQL 15 would expect to sort all postings, and would not read `entry_rows` in index
+-- order.
 CREATE OR REPLACE VIEW entries AS
-SELECT *
-FROM (
-    SELECT * FROM entry_rows
-    UNION ALL
-    SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
-    FROM entry_sources
-    WHERE is_inline AND is_present
-) AS stored
-WHERE require_compatible_reader();
-
--- Version 0.1 inserts into `entries`. Unlike a row trigger, a rule keeps the entries together in one statement, which
--- apply_entries() requires. The guard is part of a value, because PostgreSQL does not apply a rule with INSERT ...
--- SELECT to a statement that also writes in a WITH clause.
-CREATE OR REPLACE RULE insert_rows AS ON INSERT TO entries DO INSTEAD
-INSERT INTO entry_rows VALUES (
-    CASE WHEN (SELECT require_compatible_reader()) THEN NEW.entry END, NEW.posting, NEW.booking_day, NEW.account,
-    NEW.amount_minor, NEW.currency, NEW.balance_after, NEW.value_day, NEW.gl, NEW.default_gl
-);
+SELECT * FROM entry_rows
+UNION ALL
+SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
+FROM entry_sources
+WHERE is_inline AND is_present;
 
 -- The entries on customers' accounts, indexed by (account, booking_day, entry).
 CREATE OR REPLACE VIEW account_entries AS
@@ -200,14 +187,6 @@ LANGUAGE sql STABLE AS $$
     ORDER BY entry DESC LIMIT page_size
 $$;
 
--- The name under which version 0.1 calls latest_stored_entries().
-CREATE OR REPLACE FUNCTION latest_entries(of_account text, through_day date, below_entry bigint, page_size bigint)
-RETURNS SETOF entry_rows
-LANGUAGE sql STABLE AS $$
-    SELECT * FROM public.latest_stored_entries(of_account, through_day, below_entry, page_size)
-    WHERE public.require_compatible_reader()
-$$;
-
 -- Enables inline entries, and converts the plain payments among the next `batch_size` postings. The conversion is
 -- finished when fewer postings are `examined`. The batch fails unless every entry reads exactly as before.
 CREATE OR REPLACE FUNCTION convert_postings(batch_size integer, OUT examined integer, OUT converted integer)
@@ -225,7 +204,6 @@ DECLARE
 BEGIN
     -- The row lock makes concurrent conversions take turns.
     UPDATE ledger_format SET is_inline = true RETURNING converted_through INTO STRICT previous;
-    PERFORM lock_out_version_0_1();
 
     SELECT count(*), coalesce(max(first_entry), previous)
     INTO examined, through

@@ -68,7 +68,6 @@ const FUNCTIONS: &str = concat!(
     // Replacing a view locks it, and requests queue behind that lock. The platform tries again after this timeout.
     "SET LOCAL lock_timeout = '500ms';\n",
     include_str!("../functions/slots.sql"),
-    include_str!("../functions/compatibility.sql"),
     include_str!("../functions/entries.sql"),
     include_str!("../functions/ledger.sql"),
     include_str!("../functions/accounts.sql"),
@@ -81,6 +80,7 @@ const FUNCTIONS: &str = concat!(
     include_str!("../functions/restore_check.sql"),
     include_str!("../functions/archive.sql"),
     include_str!("../functions/imports.sql"),
+    include_str!("../functions/retired.sql"),
 );
 
 /// One line for each version that [`FUNCTIONS`] has had, oldest first: the version, and the SHA-256 of that text.

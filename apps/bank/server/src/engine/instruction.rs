@@ -286,7 +286,7 @@ impl CreditMessage {
     /// The message as nested JSON arrays, which are a third shorter in the outbox than objects. This form has no other
     /// details than the payer's name and key.
     ///
-    /// Serde reads a struct from an array of its fields, so version 0.1 understands this form too. The adapter of a
+    /// Serde reads a struct from an array of its fields, so a unit understands both forms. The adapter of a
     /// legacy system does not.
     pub(crate) fn positional(&self) -> impl Serialize {
         let no_remittance: [(); 0] = [];

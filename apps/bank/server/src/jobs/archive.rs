@@ -150,7 +150,7 @@ impl Archiver {
             return Ok(false);
         };
 
-        // A deletion locks version 0.1 out, which other hosts may still run.
+        // A rollback cannot undo a deletion, so the archive waits until an upgrade is final.
         if !unit.units().is_version_final() {
             return Ok(false);
         }

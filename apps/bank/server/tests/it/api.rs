@@ -516,7 +516,7 @@ async fn balances_have_an_upper_bound() {
                 value_day, first_entry, last_entry)
                 SELECT gen_random_uuid(), 'deposit', 'completed', '{a}', {cap}, 'CNY', '', day, day, a, b FROM day, e
                 RETURNING posting, booking_day, first_entry, last_entry)
-        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
+        INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
         SELECT first_entry, posting, booking_day, 'cash', -{cap}, 'CNY', NULL, booking_day FROM p
         UNION ALL SELECT last_entry, posting, booking_day, '{a}', {cap}, 'CNY', {cap}, booking_day FROM p",
         cap = 999_999_999_999_999_999_i64

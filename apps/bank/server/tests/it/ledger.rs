@@ -5,7 +5,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::support::{World, fresh_key, invariants, wait_for};
 
-/// Returns SQL that inserts a deposit posting of 5 with the given entry rows, in the way of version 0.1.
+/// Returns SQL that inserts a deposit posting of 5 with the given entry rows.
 pub(crate) fn posting_sql(account: &str, rows: &str) -> String {
     format!(
         "WITH n AS (SELECT nextval('entry_number') AS e, nextval('entry_number'), booking_day() AS day),
@@ -13,7 +13,7 @@ pub(crate) fn posting_sql(account: &str, rows: &str) -> String {
                 value_day, first_entry, last_entry)
                 SELECT gen_random_uuid(), 'deposit', 'completed', '{account}', 5, 'CNY', '', day, day, e, e + 1 FROM n
                 RETURNING posting, booking_day, first_entry AS e)
-        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
+        INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)
         SELECT e + n, posting, booking_day, account, minor, currency, after::bigint, booking_day
         FROM p, (VALUES {rows}) AS rows (n, account, minor, currency, after)"
     )
@@ -103,7 +103,7 @@ async fn schema_enforces_double_entry() {
     ));
 
     admin.batch_execute(&valid).await.unwrap();
-    let entries = "INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)";
+    let entries = "INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)";
     let day = "(SELECT day FROM business_day)";
     let cases = [
         // Sums to five.

@@ -126,40 +126,6 @@ async fn catalog(admin: &Client, column: usize) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Asserts whether version 0.1 finds an invalid checksum, and whether that version's reads and bookings are refused.
-async fn assert_lockout(admin: &Client, is_expected: bool) {
-    let invalid = "SELECT FROM dujiang_migrations WHERE component = 'bank' AND version = 25 AND length(checksum) <> 32";
-    assert_eq!(
-        admin.execute(invalid, &[]).await.unwrap(),
-        u64::from(is_expected)
-    );
-
-    for (session, is_refused) in [
-        ("bank", is_expected),
-        ("0af7 bank", is_expected),
-        ("bank/sdk", false),
-        ("psql", false),
-    ] {
-        // An entry that passes the lockout fails later, because the entry is incomplete.
-        let booking = format!(
-            "SET LOCAL application_name = '{session}'; INSERT INTO entries (entry) VALUES (1)"
-        );
-        let error = format!("{:?}", admin.batch_execute(&booking).await);
-        assert_eq!(error.contains("upgrade the bank"), is_refused, "{error}");
-
-        for source in ["entries", "latest_entries('none', '2026-01-01', 9, 1)"] {
-            let sql = format!("SET LOCAL application_name = '{session}'; SELECT FROM {source}");
-            let result = format!("{:?}", admin.batch_execute(&sql).await);
-            let expected = if is_refused {
-                "upgrade the bank"
-            } else {
-                "Ok(())"
-            };
-            assert!(result.contains(expected), "{sql}: {result}");
-        }
-    }
-}
-
 #[test]
 fn writes_every_file_of_the_source_tree() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -245,17 +211,14 @@ async fn database_of_version_0_1_gets_the_functions_of_a_new_database() {
         .await;
     assert_eq!(sum.unwrap().get::<_, i64>(0), 1_700);
 
-    // A rollback stays possible until the ledger is converted.
+    // The ledger keeps its format until it is converted.
     let inline = "SELECT FROM postings WHERE account_balance IS NOT NULL";
     assert_eq!(old.execute(inline, &[]).await.unwrap(), 0);
-    assert_lockout(&old, false).await;
     world.units[0].bank.convert(&[], 0).await;
-    assert_lockout(&old, true).await;
     assert_eq!(old.execute(inline, &[]).await.unwrap(), 2);
 
     world.account(1, 0, 0).await;
     let new = world.units[1].postgres.admin().await;
-    assert_lockout(&new, true).await;
     assert_eq!(catalog(&old, 1).await, catalog(&new, 1).await);
 
     // The last migration has written every definition, so no current definition is left in a frozen file.
@@ -264,29 +227,6 @@ async fn database_of_version_0_1_gets_the_functions_of_a_new_database() {
     for (name, transaction) in catalog(&old, 2).await {
         assert_eq!(transaction, last, "define {name} in functions/");
     }
-}
-
-#[tokio::test]
-async fn empty_database_of_version_0_1_permits_a_rollback_until_the_archive_deletes() {
-    let world = World::stopped(1).await;
-    world.units[0].bank.open_as(&Released).await;
-    let admin = world.units[0].postgres.admin().await;
-
-    migrate(&admin, &exported_migrations()).await;
-    assert_lockout(&admin, false).await;
-
-    let delete = "
-        INSERT INTO archive_months (last_day, state, closed_at, sorted_through, last_entry, delete_after)
-        VALUES ('2026-01-31', 'written', now(), 0, 0, now());
-        SELECT delete_archived_postings('2026-01-31', ARRAY(SELECT posting FROM postings))";
-    let while_connected = format!("SET LOCAL application_name = 'bank'; {delete}");
-    let refusal = format!("{:?}", admin.batch_execute(&while_connected).await);
-    assert!(refusal.contains("is still connected"), "{refusal}");
-
-    admin.batch_execute(delete).await.unwrap();
-    let for_platform = "SELECT FROM dujiang_migrations WHERE encode(checksum, 'escape') ~ '^locked out 0.1.0 at [0-9]+$'";
-    assert_eq!(admin.execute(for_platform, &[]).await.unwrap(), 1);
-    assert_lockout(&admin, true).await;
 }
 
 #[tokio::test]

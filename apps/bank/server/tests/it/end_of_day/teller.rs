@@ -166,7 +166,7 @@ impl<'a> Teller<'a> {
         let twice = |ids: &[Uuid]| ids.iter().flat_map(|id| [*id, *id]).collect::<Vec<_>>();
         let values: Vec<Date> = values.iter().flat_map(|day| [*day, *day]).collect();
         let sql = "
-            INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl)
+            INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl)
             SELECT entry, posting, $1, account, amount, 'CNY', balance, value, gl
             FROM unnest($2::bigint[], $3::uuid[], $4::text[], $5::bigint[], $6::bigint[], $7::date[], $8::text[])
                 AS new (entry, posting, account, amount, balance, value, gl)";
