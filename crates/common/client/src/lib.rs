@@ -5,6 +5,7 @@ mod endpoint_tasks;
 mod error;
 mod events;
 mod failure;
+mod operations;
 mod request;
 mod resources;
 pub mod tasks;

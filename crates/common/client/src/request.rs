@@ -23,7 +23,7 @@ const FAILOVER_WINDOW: Duration = Duration::from_secs(6);
 const ROUND_DELAY: Duration = Duration::from_millis(200);
 /// The API path that starts operations. For a repeated `Idempotency-Key`, the server returns the operation that the
 /// first request started.
-const OPERATIONS: &str = "/v1/operations";
+pub(crate) const OPERATIONS: &str = "/v1/operations";
 /// The maximum number of times that an unanswered request to start an operation is repeated with the same idempotency
 /// key.
 const LOOKUPS_MAX: usize = 3;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
 use dujiang_client::{Client, Method};
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
-use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};
@@ -29,7 +29,7 @@ pub async fn start(
     spec: &OperationSpec,
     format: Format,
 ) -> Result<Operation, Failure> {
-    let mut operation: Operation = client.post("/v1/operations", spec).await?;
+    let mut operation = client.submit_spec(spec).await?;
     let name = operation.name().to_owned();
     if operation.status.state == OperationState::Awaiting && format == Format::Table {
         output::line(format_args!(
@@ -37,14 +37,13 @@ pub async fn start(
         ))?;
     }
 
-    let mut pause = START_POLL;
+    let mut retry = Retry::doubling(START_POLL, APPROVAL_POLL);
     while matches!(
         operation.status.state,
         OperationState::Awaiting | OperationState::Pending
     ) {
-        sleep(pause).await;
-        pause = APPROVAL_POLL.min(pause * 2);
-        operation = client.get(&format!("/v1/operations/{name}")).await?;
+        retry.pause().await;
+        operation = client.operation(&name).await?;
     }
 
     operations::outcome(&operation).map(|()| operation)

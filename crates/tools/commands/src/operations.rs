@@ -1,13 +1,14 @@
 //! Starts, controls and follows operations of any workflow type.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dujiang_api::operation::upgrade::UpgradeProgress;
 use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, Params,
 };
-use dujiang_client::{Client, Method};
+use dujiang_client::Client;
 use dujiang_release::operation::rollout_of;
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
 use serde::de::DeserializeOwned;
 
@@ -68,11 +69,10 @@ impl OperationArgs {
     /// Sends `action` for the operation named on the command line, and prints the result. The action is `approve`,
     /// `reject`, `pause`, `resume` or `cancel`.
     pub(crate) fn send(&self, action: &str, context: &Context) -> Result<(), Failure> {
-        let path = format!("/v1/operations/{}/{action}", self.operation);
-        print(
-            &context.call(context.client()?.request(Method::POST, &path).json())?,
-            self.output,
-        )
+        let request = context
+            .client()?
+            .operation_action(self.operation.as_str(), action);
+        print(&context.call(request.json())?, self.output)
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn start_with(
     context: &Context,
 ) -> Result<(), Failure> {
     let format = options.follow.output;
-    let mut request = client.request(Method::POST, "/v1/operations").body(spec);
+    let mut request = client.submission(spec);
     if options.dry_run {
         request = request.query("dry_run", "true").timeout(DRY_RUN_TIMEOUT);
     }
@@ -139,21 +139,17 @@ pub(crate) fn start_with(
 /// are ignored, because the caller's real request reports them.
 pub(crate) async fn wait_for_leader(client: &Client, spec: &OperationSpec) {
     let progress = Progress::new();
-    let started = Instant::now();
-
-    while started.elapsed() < LEADER_TIMEOUT {
-        let request = client.request(Method::POST, "/v1/operations").body(spec);
-        let response = request.query("dry_run", "true").send().await;
-        let is_unavailable =
-            response.is_err_and(|error| error.status().is_none_or(|status| status >= 500));
-        if !is_unavailable {
-            break;
+    let dry_run = || client.submission(spec).query("dry_run", "true").send();
+    let is_unavailable = |error: &dujiang_client::Error| {
+        let is_unavailable = error.status().is_none_or(|status| status >= 500);
+        if is_unavailable {
+            progress.update("waiting for the leader of the control plane");
         }
+        is_unavailable
+    };
 
-        progress.update("waiting for the leader of the control plane".to_owned());
-        tokio::time::sleep(POLL_INTERVAL_MAX).await;
-    }
-
+    let retry = Retry::every(POLL_INTERVAL_MAX).within(LEADER_TIMEOUT);
+    let _ = retry.run(dry_run, is_unavailable).await;
     progress.clear();
 }
 
@@ -163,9 +159,7 @@ pub async fn run_inline<T: DeserializeOwned>(
     client: &Client,
     params: &impl Params,
 ) -> Result<(Operation, T), Failure> {
-    let operation: Operation = client
-        .post("/v1/operations", &OperationSpec::new(params))
-        .await?;
+    let operation = client.submit(params).await?;
     if operation.status.state == OperationState::Awaiting {
         let name = operation.name();
         return Err(Failure::rejected(format!("{name} awaits approval"))
@@ -203,7 +197,8 @@ pub async fn wait(
 ) -> Result<Operation, Failure> {
     let name = operation.name().to_owned();
     let progress = Progress::new();
-    let started = Instant::now();
+    let mut retry =
+        Retry::proportional(50, POLL_INTERVAL_MIN, POLL_INTERVAL_MAX).within(options.timeout);
     let mut printed = 0;
     let mut is_reachable = true;
     loop {
@@ -225,7 +220,8 @@ pub async fn wait(
         }
 
         let message = progress_message(&operation, is_reachable);
-        if started.elapsed() > options.timeout {
+        progress.update(&message);
+        if !retry.pause().await {
             let seconds = options.timeout.as_secs();
             let outcome = if is_reachable {
                 format!("{name} has not finished after {seconds} s")
@@ -236,14 +232,8 @@ pub async fn wait(
                 .hint(format!("continue with `dujiang operation watch {name}`")));
         }
 
-        progress.update(message);
-        tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
-            .await;
-
         // An operation survives a restart of the control plane, so keep polling.
-        let response = client
-            .get::<Operation>(&format!("/v1/operations/{name}"))
-            .await;
+        let response = client.operation(&name).await;
         let is_unavailable = response
             .as_ref()
             .is_err_and(|error| error.status() == Some(503));

@@ -1,12 +1,13 @@
 //! Creates and changes cloud resources, and waits until the engine has applied the change.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dujiang_api::Kind;
 use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_client::{Client, Error, Method, Precondition};
 use dujiang_iaas::billing::rating::Estimate;
+use dujiang_service::retry::Retry;
 use dujiang_types::{Code, Failure};
 use serde_json::{Value, json};
 
@@ -147,7 +148,8 @@ impl WriteOptions {
     ) -> Result<Value, Failure> {
         let name = reference(&resource);
         let progress = Progress::new();
-        let started = Instant::now();
+        let mut retry =
+            Retry::proportional(50, POLL_INTERVAL_MIN, POLL_INTERVAL_MAX).within(self.timeout);
         let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");
         let mut is_reachable = true;
         loop {
@@ -162,15 +164,14 @@ impl WriteOptions {
             } else {
                 operations::state_unknown(&name)
             };
-            if state == "failed" || started.elapsed() > self.timeout {
+            let has_failed = state == "failed";
+            if !has_failed {
+                progress.update(&message);
+            }
+            if has_failed || !retry.pause().await {
                 return Err(Failure::failed(message).hint(hint));
             }
 
-            progress.update(message);
-            tokio::time::sleep(
-                (started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX),
-            )
-            .await;
             match client
                 .dynamic(plural)
                 .get(&name)

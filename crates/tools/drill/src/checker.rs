@@ -7,13 +7,14 @@ use std::time::Duration;
 use dujiang_hooks::Hook;
 use dujiang_hooks::environment::Environment;
 use dujiang_hooks::protocol::{CheckRequest, Findings};
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
 
 use crate::violations;
 
 /// The most times that a drill runs the application's checker to get a result. A checker can lose its database
 /// connection when a replica restarts after the fault.
-const ATTEMPTS_MAX: usize = 3;
+const ATTEMPTS_MAX: u32 = 3;
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs the application's checker, the hook that verifies the application's data, and returns its findings. With a
@@ -51,6 +52,7 @@ pub(crate) async fn with_retries(
     delay: Duration,
     mut attempt: impl AsyncFnMut() -> Result<Findings, Failure>,
 ) -> Result<Findings, Failure> {
+    let mut retry = Retry::every(delay).attempts(ATTEMPTS_MAX);
     let mut notes = Vec::new();
     loop {
         match attempt().await {
@@ -58,11 +60,13 @@ pub(crate) async fn with_retries(
                 findings.notes.extend(notes);
                 return Ok(findings);
             }
-            Err(failure) if notes.len() + 1 == ATTEMPTS_MAX => return Err(failure),
-            Err(failure) => notes.push(format!("the check was repeated: {failure}")),
+            Err(failure) => {
+                if !retry.pause().await {
+                    return Err(failure);
+                }
+                notes.push(format!("the check was repeated: {failure}"));
+            }
         }
-
-        tokio::time::sleep(delay).await;
     }
 }
 

@@ -16,9 +16,9 @@ use dujiang_evidence::{
 use dujiang_hooks::protocol::WriteCounts;
 use dujiang_local::current_user;
 use dujiang_service::files;
+use dujiang_service::retry::Retry;
 use dujiang_types::{Failure, UnitId};
 use jiff::Timestamp;
-use tokio::time::{Instant, sleep};
 
 use crate::context::DrillContext;
 
@@ -189,15 +189,13 @@ pub(crate) async fn submit_drill(
         .into_iter()
         .map(|operation| operation.metadata.name)
         .collect();
-    let deadline = Instant::now() + OPERATION_EVIDENCE_TIMEOUT;
+    let mut retry = Retry::every(POLL_INTERVAL).within(OPERATION_EVIDENCE_TIMEOUT);
     for name in &report.operations {
+        let path = format!("/v1/evidence/{name}");
         let envelope = loop {
-            match client
-                .get_opt::<Envelope>(&format!("/v1/evidence/{name}"))
-                .await?
-            {
-                None if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                envelope => break envelope,
+            let envelope = client.get_opt::<Envelope>(&path).await?;
+            if envelope.is_some() || !retry.pause().await {
+                break envelope;
             }
         };
         report.units.extend(

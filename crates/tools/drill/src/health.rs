@@ -1,15 +1,15 @@
-//! Polls the control plane until units serve or are fully replicated, and requests the operations that drills need.
+//! Polls the control plane until units serve or are fully replicated, and requests planned moves.
 
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_api::operation::{Move, Operation, OperationSpec, Params};
+use dujiang_api::operation::{Move, Operation};
 use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_client::{Client, Method};
+use dujiang_service::retry::Retry;
 use dujiang_types::{DcId, Failure, UnitId};
-use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a status request. It is short because a working server responds within milliseconds.
@@ -116,27 +116,15 @@ impl Goal {
     }
 }
 
-/// The methods that drills add to the API client: polling the platform's status, and requesting and reading operations.
+/// The methods that drills add to the API client: polling the platform's status, and requesting moves.
 #[expect(async_fn_in_trait, reason = "only implemented for `Client`")]
 pub trait ClientExt {
     /// Fetches the platform's current status from the API, with a short timeout.
     async fn status(&self) -> Result<Status, Failure>;
 
-    /// Requests an operation with the given parameters, and returns it without waiting for it to finish.
-    async fn submit(&self, params: &impl Params) -> Result<Operation, Failure>;
-
-    /// Fetches the current state of the operation `name` from the API.
-    async fn operation(&self, name: &str) -> Result<Operation, Failure>;
-
     /// Requests a planned move of `unit` to the data center `to`, and returns the operation without waiting for it to
     /// finish.
-    async fn request_move(&self, unit: &UnitId, to: &DcId) -> Result<Operation, Failure> {
-        self.submit(&Move {
-            unit: unit.clone(),
-            to: to.clone(),
-        })
-        .await
-    }
+    async fn request_move(&self, unit: &UnitId, to: &DcId) -> Result<Operation, Failure>;
 
     /// Polls the platform's status until `unmet`, which names a reason to keep waiting, returns `None`. Returns that
     /// status. An unreachable control plane is tolerated until `timeout`, when the error gives the last reason.
@@ -145,7 +133,7 @@ pub trait ClientExt {
         timeout: Duration,
         unmet: impl Fn(&Status) -> Option<String>,
     ) -> Result<Status, Failure> {
-        let deadline = Instant::now() + timeout;
+        let mut retry = Retry::every(POLL_INTERVAL).within(timeout);
         loop {
             let reason = match self.status().await {
                 Ok(status) => match unmet(&status) {
@@ -155,14 +143,12 @@ pub trait ClientExt {
                 Err(failure) => failure.message().to_owned(),
             };
 
-            if Instant::now() >= deadline {
+            if !retry.pause().await {
                 return Err(Failure::failed(format!(
                     "timed out after {} s: {reason}",
                     timeout.as_secs()
                 )));
             }
-
-            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -176,13 +162,11 @@ impl ClientExt for Client {
             .await?)
     }
 
-    async fn submit(&self, params: &impl Params) -> Result<Operation, Failure> {
-        Ok(self
-            .post("/v1/operations", &OperationSpec::new(params))
-            .await?)
-    }
-
-    async fn operation(&self, name: &str) -> Result<Operation, Failure> {
-        Ok(self.resources::<OperationSpec>().get(name).await?)
+    async fn request_move(&self, unit: &UnitId, to: &DcId) -> Result<Operation, Failure> {
+        let params = Move {
+            unit: unit.clone(),
+            to: to.clone(),
+        };
+        Ok(self.submit(&params).await?)
     }
 }

@@ -9,8 +9,9 @@ use dujiang_api::status::Status;
 use dujiang_hooks::journal::{self, Line, Outcome, now_us};
 use dujiang_hooks::protocol::WorkloadRequest;
 use dujiang_hooks::summary::milliseconds;
+use dujiang_service::retry::Retry;
 use dujiang_types::{DcId, Failure, UnitId};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};
 use crate::health::{ClientExt as _, Goal};
@@ -93,29 +94,27 @@ async fn move_once(
         context.notify_workload(request).await?;
     }
 
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while Instant::now() < deadline {
+    let mut retry = Retry::every(POLL_INTERVAL).within(WAIT_TIMEOUT);
+    loop {
         // The move continues across a restart of the control plane.
-        match context
-            .client
-            .operation(&name)
-            .await
-            .map(|operation| operation.status)
-        {
-            Ok(status) if status.state == OperationState::Succeeded => return Ok(()),
-            Ok(status) if status.state.is_unsuccessful() => {
+        if let Ok(Operation { status, .. }) = context.client.operation(&name).await {
+            if status.state == OperationState::Succeeded {
+                return Ok(());
+            }
+            if status.state.is_unsuccessful() {
                 return Err(Failure::failed(
                     status.events.last().map_or("", |event| &event.reason),
                 ));
             }
-            _ => sleep(POLL_INTERVAL).await,
+        }
+
+        if !retry.pause().await {
+            return Err(Failure::failed(format!(
+                "{name} did not finish within {} s",
+                WAIT_TIMEOUT.as_secs()
+            )));
         }
     }
-
-    Err(Failure::failed(format!(
-        "{name} did not finish within {} s",
-        WAIT_TIMEOUT.as_secs()
-    )))
 }
 
 fn unmeasured(from: &DcId, to: &DcId, interval_us: (u64, u64), aborted: u32) -> MoveOutcome {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::operation::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_client::{Client, Method};
+use dujiang_client::Client;
 use dujiang_hooks::environment::Environment;
 use dujiang_types::Failure;
 use jiff::Timestamp;
@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::cancelled_early;
 use crate::faults::is_local;
-use crate::health::ClientExt as _;
 use crate::report::Report;
 use crate::scenario::{Options, Scenario};
 use crate::workflow;
@@ -110,7 +109,7 @@ async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operati
 
     match awaiting {
         Some(operation) => Ok(operation),
-        None => client.submit(params).await,
+        None => Ok(client.submit(params).await?),
     }
 }
 
@@ -144,10 +143,7 @@ async fn await_approval(
             .await
             .is_none()
         {
-            client
-                .request(Method::POST, &format!("/v1/operations/{name}/cancel"))
-                .send()
-                .await?;
+            client.operation_action(&name, "cancel").send().await?;
             return Err(Failure::rejected(cancelled_early().message()));
         }
 

@@ -11,11 +11,11 @@ use dujiang_client::Client;
 use dujiang_evidence::{Report, Verdict};
 use dujiang_hooks::environment::not_found;
 use dujiang_hooks::protocol::count;
+use dujiang_service::retry::Retry;
 use dujiang_types::{DcId, Failure, UnitId};
 use dujiang_unit::readiness::{check_certificates, check_test_promotion};
 use jiff::Timestamp;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use crate::evidence;
 
@@ -221,9 +221,9 @@ async fn preflight(
         test_promotion,
     };
     let PreflightStatus { id, .. } = client.post("/v1/preflight-checks", &request).await?;
-    let deadline = Instant::now() + PREFLIGHT_TIMEOUT;
+    let mut retry = Retry::every(POLL_INTERVAL).within(PREFLIGHT_TIMEOUT);
 
-    while Instant::now() < deadline {
+    loop {
         match client
             .get_opt(&format!("/v1/preflight-checks/{id}"))
             .await?
@@ -242,7 +242,9 @@ async fn preflight(
                 replica.unit, replica.dc, status.progress
             )),
         }
-        sleep(POLL_INTERVAL).await;
+        if !retry.pause().await {
+            break;
+        }
     }
 
     Err(Failure::failed(format!(

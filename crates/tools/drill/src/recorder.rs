@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationStatus};
-use dujiang_client::{Client, Method};
+use dujiang_client::{Client, Error, Method};
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::health::ClientExt as _;
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The length in bytes to which an event's reason is cut. This keeps a hook's error message within the server's limit
@@ -94,20 +93,18 @@ impl Recorder {
             return;
         };
 
-        let deadline = Instant::now() + FLUSH_TIMEOUT;
-        while let Err(failure) = self.put(&status).await {
-            if !failure.is_unreachable() || Instant::now() >= deadline {
-                return eprintln!(
-                    "cannot record the result of {}: {}",
-                    self.name,
-                    failure.message()
-                );
-            }
-            sleep(SYNC_INTERVAL).await;
+        let upload = || async { self.put(&status).await.map_err(Failure::from) };
+        let retry = Retry::every(SYNC_INTERVAL).within(FLUSH_TIMEOUT);
+        if let Err(failure) = retry.run(upload, Failure::is_unreachable).await {
+            eprintln!(
+                "cannot record the result of {}: {}",
+                self.name,
+                failure.message()
+            );
         }
     }
 
-    pub(crate) async fn put(&self, status: &OperationStatus) -> Result<Operation, Failure> {
+    pub(crate) async fn put(&self, status: &OperationStatus) -> Result<Operation, Error> {
         let path = format!("/v1/operations/{}/status", self.name);
         let mut status = status.clone();
         for event in &mut status.events {
@@ -119,11 +116,10 @@ impl Recorder {
                 .collect();
         }
 
-        Ok(self
-            .client
+        self.client
             .request(Method::PUT, &path)
             .body(&status)
             .json()
-            .await?)
+            .await
     }
 }

@@ -10,7 +10,7 @@ use dujiang_api::operation::{
 };
 use dujiang_api::status::Status;
 use dujiang_api::unit::FailureDomain;
-use dujiang_client::{Client, Method};
+use dujiang_client::Client;
 use dujiang_hooks::environment::{Environment, not_found};
 use dujiang_hooks::journal::now_us;
 use dujiang_hooks::losses::{Acknowledged, LossReport};
@@ -240,10 +240,7 @@ async fn run_approved(
     let mut operation = context.client.submit(params).await?;
     let name = operation.metadata.name.clone();
     if let Some(approver) = approver {
-        operation = approver
-            .request(Method::POST, &format!("/v1/operations/{name}/approve"))
-            .json()
-            .await?;
+        operation = approver.operation_action(&name, "approve").json().await?;
     }
 
     // No timeout is needed here: the server ends an operation that is not approved or completed in time.

@@ -498,6 +498,7 @@ impl Driver for Rollback<'_> {
     }
 
     async fn save(&mut self, operation: &mut Operation) -> Result<(), Failure> {
-        self.recorder.put(&operation.status).await.map(drop)
+        self.recorder.put(&operation.status).await?;
+        Ok(())
     }
 }

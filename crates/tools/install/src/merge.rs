@@ -16,7 +16,6 @@ use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::{Host, HostSpec, HostStatus};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::settings::SettingsSpec;
-use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Object};
 use dujiang_client::{Client, Error, Precondition};
@@ -78,7 +77,7 @@ pub(crate) async fn apply(
     }
     let base: LastApplied = data.read(LAST_APPLIED_FILE)?.unwrap_or_default();
     let restored_at = client
-        .get::<Status>("/v1/status")
+        .platform_status()
         .await?
         .restored
         .map(|restored| restored.at);

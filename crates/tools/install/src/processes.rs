@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_service::process::ENV_RECORD;
+use dujiang_service::retry::Retry;
 use dujiang_service::{layout, proc};
 use dujiang_types::DcId;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most rounds of SIGKILL when a data center's processes are killed. Further rounds are needed only for processes
@@ -74,10 +74,8 @@ pub(crate) async fn sweep(data: &Path, grace: Duration) -> usize {
     pids.retain(|&pid| proc::name(pid).as_deref() != Some("postgres"));
     signal_all(&pids, Signal::SIGTERM);
 
-    let deadline = Instant::now() + grace;
-    while Instant::now() < deadline && !list(data, None).is_empty() {
-        sleep(POLL_INTERVAL).await;
-    }
+    let mut retry = Retry::every(POLL_INTERVAL).within(grace);
+    while !list(data, None).is_empty() && retry.pause().await {}
 
     signal_all(&list(data, None), Signal::SIGKILL);
     count

@@ -1,10 +1,11 @@
 //! Polls the status API until a starting platform is ready.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::{Phase, RESTORED, Unit};
 use dujiang_client::Client;
+use dujiang_service::retry::Retry;
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, UnitId};
 use serde::de::DeserializeOwned;
@@ -131,25 +132,29 @@ pub(crate) async fn wait_at<T: DeserializeOwned>(
     progress: impl Fn(&str),
     missing: impl Fn(&T) -> Option<String>,
 ) -> Result<T, WaitError> {
-    let deadline = Instant::now() + timeout;
+    let mut retry = Retry::every(POLL_INTERVAL).within(timeout);
     loop {
-        let expired = Instant::now() > deadline;
-        let message = match client.get::<T>(path).await {
-            Ok(status) => match missing(&status) {
-                Some(missing) => format!("waiting for {missing}"),
-                None => return Ok(status),
-            },
-            Err(error) if expired || matches!(error.status(), Some(401 | 403)) => {
+        let error = match client.get::<T>(path).await {
+            Ok(status) => {
+                let Some(missing) = missing(&status) else {
+                    return Ok(status);
+                };
+                let message = format!("waiting for {missing}");
+                progress(&message);
+                WaitError::TimedOut { progress: message }
+            }
+            Err(error) if matches!(error.status(), Some(401 | 403)) => {
                 return Err(WaitError::Control(Box::new(error)));
             }
-            Err(_) => "waiting for the control plane".to_owned(),
+            Err(error) => {
+                progress("waiting for the control plane");
+                WaitError::Control(Box::new(error))
+            }
         };
-        if expired {
-            return Err(WaitError::TimedOut { progress: message });
-        }
 
-        progress(&message);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        if !retry.pause().await {
+            return Err(error);
+        }
     }
 }
 

@@ -1,8 +1,7 @@
 //! `dujiang doctor`: examines a machine before its installation, or a whole platform after it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::settings::security::{AssessSecurity, SecurityProfile};
 use dujiang_api::status::diagnosis::{Finding, Outcome};
 use dujiang_client::Client;
@@ -11,6 +10,7 @@ use dujiang_commands::operations::{self, FollowOptions};
 use dujiang_commands::output::{self, Format};
 use dujiang_commands::table::{Cell, Table, Tone};
 use dujiang_local::data_dir::{is_installed_host, is_local_platform};
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
 use serde_json::json;
 
@@ -89,7 +89,6 @@ fn parse_profile(text: &str) -> serde_json::Result<SecurityProfile> {
 /// Has the control plane examine the controls of a security profile, and prints the findings and the name of their evidence.
 fn assess(profile: SecurityProfile, format: Format, context: &Context) -> Result<(), Failure> {
     let client = context.client()?.unscoped();
-    let spec = OperationSpec::new(&AssessSecurity { profile });
     // In this format, following an operation prints no events.
     let quietly = FollowOptions {
         output: Format::Json,
@@ -97,7 +96,7 @@ fn assess(profile: SecurityProfile, format: Format, context: &Context) -> Result
     };
 
     let operation = context.block_on(async {
-        let requested: Operation = client.post("/v1/operations", &spec).await?;
+        let requested = client.submit(&AssessSecurity { profile }).await?;
         let finished = operations::wait(&client, requested, &quietly).await?;
         operations::outcome(&finished)?;
         wait_for_evidence(&client, finished.name()).await?;
@@ -123,16 +122,15 @@ fn assess(profile: SecurityProfile, format: Format, context: &Context) -> Result
 /// Waits until the leader has signed the report of a finished operation.
 async fn wait_for_evidence(client: &Client, name: &str) -> Result<(), Failure> {
     let path = format!("/v1/evidence/{name}");
-    let started = Instant::now();
+    let mut retry = Retry::every(Duration::from_millis(200)).within(EVIDENCE_TIMEOUT);
 
     while client.get_opt::<serde_json::Value>(&path).await?.is_none() {
-        if started.elapsed() > EVIDENCE_TIMEOUT {
+        if !retry.pause().await {
             return Err(
                 Failure::failed(format!("the report of {name} was not signed"))
                     .hint("read the error of the evidence recorder in `dujiang controllers`"),
             );
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())
 }

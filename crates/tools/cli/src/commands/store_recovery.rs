@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
@@ -16,6 +15,7 @@ use dujiang_install::store::{self, ControlHost, RestoreOptions, recovery};
 use dujiang_local::DataDir;
 use dujiang_local::data_dir::{is_local_platform, key_dir};
 use dujiang_pki::{KeyStore, SealingKey};
+use dujiang_service::retry::Retry;
 use dujiang_store::backup::{BACKUP_BYTES_MAX, Header};
 use dujiang_store_backup::StoreBackup;
 use dujiang_types::validation::join;
@@ -359,21 +359,13 @@ async fn approve(
     progress.update("starting the control plane");
     host.wait_until_voting(replacement.generation).await?;
 
-    let started = Instant::now();
-    let operation: Operation = loop {
-        match client.get(&format!("/v1/operations/{name}")).await {
-            Ok(operation) => break operation,
-            Err(_) if started.elapsed() < CONTROL_TIMEOUT => {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            Err(error) => {
-                let hint = format!(
-                    "the store is recovered; continue with `dujiang operation watch {name}`"
-                );
-                return Err(Failure::from(error).hint(hint));
-            }
-        }
-    };
+    let retry = Retry::every(POLL_INTERVAL).within(CONTROL_TIMEOUT);
+    let operation = retry.run(|| client.operation(&name), |_| true).await;
+    let operation = operation.map_err(|error| {
+        Failure::from(error).hint(format!(
+            "the store is recovered; continue with `dujiang operation watch {name}`"
+        ))
+    })?;
 
     progress.clear();
     let options = FollowOptions {

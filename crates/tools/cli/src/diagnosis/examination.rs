@@ -45,7 +45,7 @@ pub(crate) async fn examine_platform(client: Result<&Client, &Failure>) -> Vec<F
         Ok(client) => client,
         Err(failure) => return without_control_plane(failure.message(), failure.hint.as_deref()),
     };
-    let status: Status = match client.get("/v1/status").await {
+    let status = match client.platform_status().await {
         Ok(status) => status,
         Err(error) => return without_control_plane(&chain(&error), None),
     };

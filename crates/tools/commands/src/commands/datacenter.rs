@@ -1,10 +1,10 @@
 //! `dujiang datacenter drain|undrain`: removes a data center from DNS responses, or adds it back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dujiang_api::operation::{Drain, DrainResult, Undrain};
-use dujiang_api::status::Status;
 use dujiang_client::Client;
+use dujiang_service::retry::Retry;
 use dujiang_types::{DcId, Failure, Revision};
 
 use crate::context::Context;
@@ -119,9 +119,9 @@ async fn wait_for_gateways(
     mut revision: Option<Revision>,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    let mut retry = Retry::every(POLL_INTERVAL).within(PROPAGATION_TIMEOUT);
     loop {
-        let status: Status = client.get("/v1/status").await?;
+        let status = client.platform_status().await?;
         let required = *revision.get_or_insert(status.routing);
         let outdated = status
             .gateways
@@ -139,18 +139,16 @@ async fn wait_for_gateways(
             return Ok(());
         }
 
-        if Instant::now() > deadline {
+        progress.update(format_args!(
+            "waiting for the gateways of {}",
+            outdated.join(", ")
+        ));
+        if !retry.pause().await {
             return Err(Failure::failed(format!(
                 "the gateways of {} have not loaded the change",
                 outdated.join(", ")
             ))
             .hint("the change is stored and will still take effect; check `dujiang status`"));
         }
-
-        progress.update(format_args!(
-            "waiting for the gateways of {}",
-            outdated.join(", ")
-        ));
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

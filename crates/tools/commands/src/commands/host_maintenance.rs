@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{
-    CordonHost, DrainHost, Failback, Operation, OperationSpec, OperationState, Params, UncordonHost,
+    CordonHost, DrainHost, Failback, OperationState, Params, UncordonHost,
 };
 use dujiang_api::postgres::health::ReplayMode;
 use dujiang_api::protocol::report::{ReplicaReport, ReplicaState};
@@ -18,6 +18,7 @@ use dujiang_api::status::diagnosis::{HostDiagnosis, Outcome};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_client::Client;
+use dujiang_service::retry::Retry;
 use dujiang_types::{Failure, HostId};
 
 use crate::context::Context;
@@ -59,7 +60,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let maintenance = Maintenance { args, client };
 
     context.block_on(async {
-        let status: Status = maintenance.client.get("/v1/status").await?;
+        let status = maintenance.client.platform_status().await?;
         let mut hosts = if args.all {
             status.hosts.keys().cloned().collect()
         } else {
@@ -140,30 +141,19 @@ impl Maintenance<'_> {
     }
 
     /// Repeats a request while the control plane elects a leader, as it does after the reboot of a control host.
-    async fn send<T>(
+    async fn send<T, F: Future<Output = Result<T, dujiang_client::Error>>>(
         &self,
-        request: impl AsyncFn() -> Result<T, dujiang_client::Error>,
+        request: impl FnMut() -> F,
     ) -> Result<T, Failure> {
-        let started = Instant::now();
-
-        loop {
-            let error = match request().await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-
-            let is_transient = error.is_connect() || error.status() == Some(503);
-            if !is_transient || started.elapsed() > self.args.timeout {
-                return Err(error.into());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let retry = Retry::every(POLL_INTERVAL).within(self.args.timeout);
+        let answer = retry.run(request, |error| {
+            error.is_connect() || error.status() == Some(503)
+        });
+        Ok(answer.await?)
     }
 
     async fn operate(&self, params: &impl Params) -> Result<(), Failure> {
-        let spec = OperationSpec::new(params);
-        let request = async || self.client.post("/v1/operations", &spec).await;
-        let operation: Operation = self.send(request).await?;
+        let operation = self.send(|| self.client.submit(params)).await?;
         if operation.status.state == OperationState::Awaiting {
             let name = operation.name();
             output::line(format_args!(
@@ -191,11 +181,11 @@ impl Maintenance<'_> {
         obstacle: impl Fn(&Status) -> Option<String>,
     ) -> Result<Status, Failure> {
         let progress = Progress::new();
-        let started = Instant::now();
+        let mut retry = Retry::every(POLL_INTERVAL).within(self.args.timeout);
         let mut healthy_since = None;
 
         loop {
-            let observed = match self.client.get::<Status>("/v1/status").await {
+            let observed = match self.client.platform_status().await {
                 Ok(status) => obstacle(&status).map_or(Ok(status), Err),
                 Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error.into()),
                 Err(_) => Err("the control plane does not answer".to_owned()),
@@ -215,17 +205,16 @@ impl Maintenance<'_> {
                 }
             };
 
-            if started.elapsed() > self.args.timeout {
+            progress.update(format!("waiting: {reason}"));
+            if !retry.pause().await {
                 return Err(Failure::failed(reason));
             }
-            progress.update(format!("waiting: {reason}"));
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn run_command(&self, host: &HostId) -> Result<(), Failure> {
         let hosts = self.client.resources::<HostSpec>();
-        let resource = self.send(async || hosts.get(host.as_str()).await).await?;
+        let resource = self.send(|| hosts.get(host.as_str())).await?;
         let address = resource.spec.address;
         let program = &self.args.command[0];
 
@@ -250,20 +239,22 @@ impl Maintenance<'_> {
         const ATTEMPTS: u32 = 5;
 
         let path = format!("/v1/hosts/{host}/diagnosis");
-        let mut problem = String::new();
-        for _ in 0..ATTEMPTS {
-            match self.client.get::<HostDiagnosis>(&path).await {
+        let mut retry = Retry::every(5 * POLL_INTERVAL).attempts(ATTEMPTS);
+        let problem = loop {
+            let problem = match self.client.get::<HostDiagnosis>(&path).await {
                 Ok(HostDiagnosis { mut findings, .. }) => {
                     findings.retain(|finding| finding.outcome == Outcome::Failed);
                     if findings.is_empty() {
                         return output::line(format_args!("{host} has passed its checks"));
                     }
-                    problem = join(findings.iter().map(|finding| &finding.detail));
+                    join(findings.iter().map(|finding| &finding.detail))
                 }
-                Err(error) => problem = error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            if !retry.pause().await {
+                break problem;
             }
-            tokio::time::sleep(5 * POLL_INTERVAL).await;
-        }
+        };
 
         Err(Failure::failed(format!(
             "{host} fails its checks, and stays out of service: {problem}"

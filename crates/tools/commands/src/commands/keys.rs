@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_client::Client;
 use dujiang_local::operator_file;
 use dujiang_pki::{Bundle, SealingKey};
@@ -186,8 +186,8 @@ fn rotate(args: &Rotate, client: &Client, context: &Context) -> Result<(), Failu
         && let Some((key, file)) = recovery_key.zip(recovery_file)
     {
         context.block_on(async {
-            let request = client.request(dujiang_client::Method::POST, "/v1/operations");
-            request.query("dry_run", "true").body(&spec).send().await?;
+            let request = client.submission(&spec).query("dry_run", "true");
+            request.send().await?;
             key.write(file).map_err(Failure::file("write", file))
         })?;
     }
@@ -225,7 +225,7 @@ async fn rotate_own_ca(
                 .hint("copy it to a writable directory")
         })?;
 
-    let operation: Operation = client.post("/v1/operations", spec).await?;
+    let operation = client.submit_spec(spec).await?;
     if operation.status.state == OperationState::Awaiting {
         eprintln!(
             "waiting until another operator runs: dujiang approve {}",

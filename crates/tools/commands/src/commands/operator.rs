@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::operation::{CertifyOperator, Operation, OperationSpec};
+use dujiang_api::operation::CertifyOperator;
 use dujiang_api::protocol::Certificate;
 use dujiang_client::Client;
 use dujiang_local::data_dir::key_dir;
@@ -151,10 +151,7 @@ async fn request(args: &Create, client: &Client) -> Result<Bundle, Failure> {
         request: key.pem().to_owned(),
     };
 
-    let mut operation: Operation = client
-        .post("/v1/operations", &OperationSpec::new(&params))
-        .await?;
-    let path = format!("/v1/operations/{}", operation.name());
+    let mut operation = client.submit(&params).await?;
     eprintln!(
         "waiting until another operator runs: dujiang approve {}",
         operation.name()
@@ -162,7 +159,8 @@ async fn request(args: &Create, client: &Client) -> Result<Bundle, Failure> {
 
     while !operation.status.state.is_finished() {
         tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
-        match client.get(&path).await.map_err(Failure::from) {
+        let response = client.operation(operation.name()).await;
+        match response.map_err(Failure::from) {
             Err(failure) if failure.is_unreachable() => {}
             response => operation = response?,
         }

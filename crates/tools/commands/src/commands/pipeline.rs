@@ -100,7 +100,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     trusted_upload: false,
                     shares_workspace: false,
                 });
-                follow(client, client.post("/v1/operations", &spec).await?, options).await
+                follow(client, client.submit_spec(&spec).await?, options).await
             }
             Command::Logs {
                 target: Target { pipeline, options },
@@ -198,11 +198,7 @@ pub(super) async fn follow(
             return output::line(&last.reason);
         } else {
             tokio::time::sleep(POLL_INTERVAL).await;
-            match client
-                .get(&format!("/v1/operations/{name}"))
-                .await
-                .map_err(Failure::from)
-            {
+            match client.operation(&name).await.map_err(Failure::from) {
                 Err(failure) if failure.is_unreachable() => {
                     progress.update(operations::state_unknown(&name));
                 }

@@ -119,7 +119,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .ok_or_else(|| none().hint("pass --stage to name the stage"))
         };
         let start = async |spec: OperationSpec| {
-            operations::follow(client, client.post("/v1/operations", &spec).await?, options).await
+            operations::follow(client, client.submit_spec(&spec).await?, options).await
         };
 
         match (&args.command, current) {

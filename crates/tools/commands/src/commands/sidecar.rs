@@ -69,7 +69,7 @@ pub struct Args {
     /// The revision of the singleton
     #[arg(long, value_name = "NUMBER", requires = "singleton")]
     revision: Option<u64>,
-    /// State that the program expects one port for each application that it calls; version 0.1 rejects this flag
+    /// Has no effect; the Pods of version 0.2 pass this flag
     #[arg(long = "service-ports")]
     _service_ports: bool,
 }

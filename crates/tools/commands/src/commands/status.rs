@@ -80,14 +80,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
 
     context.block_on(async {
-        print(client.get("/v1/status").await?)?;
+        print(client.platform_status().await?)?;
         if !args.watch {
             return Ok(());
         }
 
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
-            match client.get("/v1/status").await.map_err(Failure::from) {
+            match client.platform_status().await.map_err(Failure::from) {
                 Err(failure) if failure.is_unreachable() => eprintln!("{failure}"),
                 status => print(status?)?,
             }

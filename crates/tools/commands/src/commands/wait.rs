@@ -1,7 +1,8 @@
 //! `dujiang wait`: polls resources of any kind until a condition holds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
 use serde_json::Value;
 
@@ -108,9 +109,9 @@ pub fn run(
 ) -> Result<(), Failure> {
     let client = selection.client(context)?;
     let progress = Progress::new();
-    let started = Instant::now();
     context.block_on(async {
         let kind = selection.kind(&client).await?;
+        let mut retry = Retry::every(POLL_INTERVAL).within(*timeout);
         loop {
             let unmet = match selection.fetch(&client, &kind).await {
                 Ok(items) if items.is_empty() && *goal != Goal::Deleted => {
@@ -128,15 +129,13 @@ pub fn run(
                 return output::line("condition met");
             }
 
-            if started.elapsed() >= *timeout {
+            progress.update(&unmet);
+            if !retry.pause().await {
                 return Err(Failure::failed(format!(
                     "timed out after {} s: {unmet}",
                     timeout.as_secs()
                 )));
             }
-
-            progress.update(unmet);
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     })
 }

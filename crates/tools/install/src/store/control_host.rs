@@ -13,10 +13,11 @@ use dujiang_agent::member::{MemberDir, MemberRecord, Peers};
 use dujiang_api::host::etcd_member::{MemberReport, MemberState};
 use dujiang_local::data_dir::DataDir;
 use dujiang_service::files::{self, FileLock};
+use dujiang_service::retry::Retry;
 use dujiang_store::backup::Snapshot;
 use dujiang_types::{Failure, Revision};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::etcd;
 use crate::host::HostConfig;
@@ -117,19 +118,18 @@ impl ControlHost {
     /// Waits until this host's etcd member is a voting member of the store `generation`, such as the one that a
     /// recovery has just created. Fails after a timeout.
     pub async fn wait_until_voting(&self, generation: Revision) -> Result<(), Failure> {
-        let deadline = Instant::now() + VOTING_TIMEOUT;
+        let mut retry = Retry::every(POLL_INTERVAL).within(VOTING_TIMEOUT);
         loop {
             let own = self.own(&self.reports().await?).unwrap_or_default();
             if own.is_voting() && own.generation == generation {
                 return Ok(());
             }
 
-            if Instant::now() > deadline {
+            if !retry.pause().await {
                 let message = format!("the etcd member is still {}: {}", own.state, own.message);
                 return Err(Failure::failed(message)
                     .hint(format!("see {}", self.data.join("log").display())));
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 

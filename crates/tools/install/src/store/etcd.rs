@@ -10,11 +10,11 @@ use dujiang_agent::member::{etcd_program, peer_url};
 use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{EtcdFiles, Identity, KeyStore, Role, SpiffeId};
 use dujiang_service::ports;
+use dujiang_service::retry::Retry;
 use dujiang_store::backup::Snapshot;
 use dujiang_store::{EtcdStore, Store as _};
 use dujiang_types::{Failure, Revision};
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
 
 use crate::host::HostConfig;
 
@@ -122,13 +122,15 @@ impl TemporaryEtcd {
             .spawn()
             .map_err(|error| Failure::because("cannot run etcd", &error))?;
 
-        let deadline = Instant::now() + START_TIMEOUT;
-        while Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
+        let mut retry = Retry::every(POLL_INTERVAL).within(START_TIMEOUT);
+        while matches!(child.try_wait(), Ok(None)) {
             if let Ok(store) = Box::pin(EtcdStore::connect(&[endpoint.as_str()], &identity)).await {
                 let store = Box::new(store);
                 return Ok(Self { child, store });
             }
-            sleep(POLL_INTERVAL).await;
+            if !retry.pause().await {
+                break;
+            }
         }
 
         Err(

@@ -5,7 +5,6 @@ use std::time::Duration;
 use dujiang_api::operation::RequestRebuild;
 use dujiang_api::postgres::health::{Quarantine, RebuildRequest};
 use dujiang_api::protocol::report::ReplicaState;
-use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_commands::context::Context;
 use dujiang_commands::operations::run_inline;
@@ -98,7 +97,7 @@ async fn wait(
     let progress = Progress::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let status: Status = match client.get("/v1/status").await.map_err(Failure::from) {
+        let status = match client.platform_status().await.map_err(Failure::from) {
             Err(failure) if failure.is_unreachable() => {
                 progress.update(failure.message());
                 continue;

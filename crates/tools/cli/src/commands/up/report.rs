@@ -187,7 +187,7 @@ impl Output {
 
         let mut lines = BTreeMap::new();
         loop {
-            let status = client.get::<Status>("/v1/status").await;
+            let status = client.platform_status().await;
             if let Ok(Status { summary, .. }) = &status
                 && summary.is_ready() != is_ready
             {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::operation::OperationState;
 use dujiang_api::unit::migration::Migration;
 use dujiang_client::{Client, Method};
 use dujiang_commands::operations::{self, FollowOptions};
@@ -17,9 +17,9 @@ use dujiang_database::schema::SchemaDrift;
 use dujiang_install::Reporter as _;
 use dujiang_install::readiness::SERVING_TIMEOUT;
 use dujiang_install::supervisor::Started;
+use dujiang_service::retry::Retry;
 use dujiang_types::{AppId, Failure, UnitId};
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
 
 use super::report::Output;
 use crate::commands::db::list::AGENT_TIMEOUT;
@@ -78,19 +78,17 @@ async fn wait_until_created(
     mut read: impl AsyncFnMut() -> Result<BTreeMap<UnitId, SchemaDrift>, Failure>,
     timeout: Duration,
 ) -> Result<BTreeMap<UnitId, SchemaDrift>, Failure> {
-    let deadline = Instant::now() + timeout;
+    let mut retry = Retry::every(POLL_INTERVAL).within(timeout);
     loop {
         let schemas = read().await?;
-        let empty = schemas.iter().find(|(_, schema)| schema.uninitialized);
+        let Some((unit, _)) = schemas.iter().find(|(_, schema)| schema.uninitialized) else {
+            return Ok(schemas);
+        };
 
-        match empty {
-            None => return Ok(schemas),
-            Some((unit, _)) if Instant::now() >= deadline => {
-                return Err(Failure::failed(format!(
-                    "the application has not created its schema in {unit}; see `dujiang logs`"
-                )));
-            }
-            Some(_) => sleep(POLL_INTERVAL).await,
+        if !retry.pause().await {
+            return Err(Failure::failed(format!(
+                "the application has not created its schema in {unit}; see `dujiang logs`"
+            )));
         }
     }
 }
@@ -143,7 +141,7 @@ async fn apply(
 
     let mut awaiting = Vec::new();
     for unit in units {
-        let operation: Operation = client.post("/v1/operations", &job.for_unit(unit)).await?;
+        let operation = client.submit_spec(&job.for_unit(unit)).await?;
         if operation.status.state == OperationState::Awaiting {
             awaiting.push(operation.name().to_owned());
         } else {

@@ -34,7 +34,7 @@ pub(super) async fn settled(client: &Client, output: &Output) -> Option<Status> 
         }
     }
 
-    client.get("/v1/status").await.ok()
+    client.platform_status().await.ok()
 }
 
 /// An application or a unit that does not serve yet, but may. Nothing is worth waiting for beside a unit that needs an

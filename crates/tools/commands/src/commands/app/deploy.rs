@@ -179,9 +179,7 @@ pub(super) async fn promote(
             .unwrap_or_default(),
         stage: run.scope().name().to_owned(),
     };
-    Ok(client
-        .post("/v1/operations", &OperationSpec::new(&params))
-        .await?)
+    Ok(client.submit(&params).await?)
 }
 
 /// Polls an operation, without output, until it has succeeded or `is_enough` returns true for it. Returns an error if
@@ -192,10 +190,7 @@ pub(super) async fn wait_for(
     is_enough: fn(&Operation) -> bool,
 ) -> Result<Operation, Failure> {
     loop {
-        let current = client
-            .resources::<OperationSpec>()
-            .get(operation.name())
-            .await?;
+        let current = client.operation(operation.name()).await?;
         operations::outcome(&current)?;
         if current.status.state.is_finished() || is_enough(&current) {
             return Ok(current);

@@ -44,7 +44,7 @@ pub(super) async fn exec(client: &Client, args: &ExecArgs) -> Result<(), Failure
         command: args.command.clone(),
         timeout_s: Some(u32::try_from(args.timeout.as_secs()).unwrap_or(u32::MAX)),
     });
-    let response: OperationResponse = client.post("/v1/operations", &spec).await?;
+    let response: OperationResponse = client.submission(&spec).json().await?;
     let operation = response.operation.name();
 
     if response.operation.status.state == OperationState::Awaiting {
@@ -112,7 +112,7 @@ async fn fetch(
     path: &str,
     name: &str,
 ) -> Result<(Operation, CommandOutput), Error> {
-    let operation = client.get(&format!("/v1/operations/{name}")).await?;
+    let operation = client.operation(name).await?;
     Ok((operation, client.get(&format!("{path}/output")).await?))
 }
 

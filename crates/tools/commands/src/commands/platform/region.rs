@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::operation::{Failback, OperationSpec, RecoverUnits};
-use dujiang_api::status::Status;
 use dujiang_types::{Failure, HostId, RegionId};
 
 use crate::context::Context;
@@ -38,7 +37,7 @@ pub(super) fn recover(
         let mut data_centers = client.resources::<DataCenterSpec>().list(None).await?;
         data_centers.retain(|dc| dc.spec.region == *region);
 
-        let mut hosts = client.get::<Status>("/v1/status").await?.hosts;
+        let mut hosts = client.platform_status().await?.hosts;
         hosts.retain(|_, host| {
             !host.reporting && data_centers.iter().any(|dc| dc.id() == host.dc.as_str())
         });

@@ -160,7 +160,7 @@ pub(super) fn upgrade(args: &UpgradeArgs, context: &Context) -> Result<(), Failu
 
     // Run the preflight checks first, so that the user and an approver see the version, and an upgrade that would fail
     // them never awaits approval.
-    let started: Operation = context.call(context.client()?.post("/v1/operations", &check))?;
+    let started = context.call(context.client()?.submit_spec(&check))?;
     let client = context.client()?;
     if args.check {
         return context.block_on(operations::follow(&client, started, &options.follow()));
