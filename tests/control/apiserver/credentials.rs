@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_access::api::{AccessTokenList, AccessTokenResponse};
-use dujiang_access::audit::Head;
 use dujiang_api::operation::OperationState;
 use dujiang_api::protocol::CertificatesReply;
 use dujiang_api::protocol::join::{JoinTokenList, JoinTokenResponse};
-use dujiang_control_core::audit::HEAD_KEY;
+use dujiang_control_core::accounts::persons::DeletionScan;
+use dujiang_control_core::cache::DELETION_SCAN_KEY;
 use dujiang_harness::approvals::{approve_as_another, expect_awaiting};
 use dujiang_harness::browser::{Browser, create_user, signed_in};
 use dujiang_harness::fake_hosts::{self, FakeHosts};
@@ -19,6 +19,7 @@ use dujiang_harness::sse::Reader;
 use dujiang_harness::tenants::make_cloud;
 use dujiang_pki::{AllowedPeers, Bundle, Identity, JoinToken, Role, SigningRequest, http_client};
 use dujiang_store::Txn;
+use jiff::Timestamp;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
@@ -358,15 +359,16 @@ async fn recertified(server: &TestServer, name: &str) -> Client {
     }
 }
 
-/// Skips a number in the audit log, and waits until the server has refused the test's own break-glass certificate for
-/// that reason. Then replaces the certificate.
+/// Records a gap in the audit log that ends now, and waits until the server has refused the test's own break-glass
+/// certificate for that reason. Then replaces the certificate.
 async fn lose_audit_entry(server: &mut TestServer) {
-    let stored = server.app().store().get(HEAD_KEY).await.unwrap().unwrap();
-    let mut head: Head = serde_json::from_slice(&stored.value).unwrap();
-    head.seq += 1;
-    let txn = Txn::new()
-        .check(HEAD_KEY, stored.revision)
-        .put(HEAD_KEY, serde_json::to_vec(&head).unwrap());
+    let now = Timestamp::now();
+    let scan = DeletionScan {
+        read_through: 1,
+        unknown_until: Some(now),
+        saved_at: now,
+    };
+    let txn = Txn::new().put(DELETION_SCAN_KEY, serde_json::to_vec(&scan).unwrap());
     server.app().commit(txn).await.unwrap();
 
     let started = Instant::now();
@@ -443,7 +445,7 @@ async fn check_cases(cases: &[Case]) {
         // The hosts' processes refuse the user's certificate too.
         let end = platform.revoked_holders.operators.get(name);
         if changes == [Change::Disable] {
-            assert_eq!(end, Some(&jiff::Timestamp::MAX), "{name}");
+            assert_eq!(end, Some(&Timestamp::MAX), "{name}");
         } else if expected == ALL {
             assert_eq!(end, None, "{name}");
         }

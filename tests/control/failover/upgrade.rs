@@ -12,6 +12,7 @@ use dujiang_harness::fake_hosts::{self, FakeHosts, client};
 use dujiang_harness::fleet::UNIT;
 use dujiang_harness::host_model::NEXT_BUILD;
 use dujiang_harness::server::{TIME_STEP, TestServer, problem};
+use dujiang_store::Txn;
 use dujiang_store::versioned::{RecordTypes, VersionedStore};
 use dujiang_types::HostId;
 use dujiang_types::version::{Build, PLATFORM_VERSION_KEY, format_of};
@@ -278,18 +279,47 @@ async fn refuses_a_rollback_to_a_version_that_a_unit_has_locked_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
-async fn refuses_a_new_kind_until_the_upgrade_is_finalized() {
+async fn refuses_a_new_field_until_the_upgrade_is_finalized() {
     let platform = Box::pin(setup(FINALIZE)).await;
-    let path = "/v1/trafficpolicies/limit?scope=union/core/production";
-    let policy = json!({"spec": {"application": "shop", "timeout_ms": 800}});
+    let server = &platform.server;
+    let mut version = server
+        .app()
+        .unguarded_snapshot()
+        .platform_version
+        .clone()
+        .unwrap();
+    "0.2.0".clone_into(&mut version.current);
+    let txn = Txn::new().put(PLATFORM_VERSION_KEY, json!(version).to_string());
+    server.app().commit(txn).await.unwrap();
+    server.wait_for_cache().await;
 
-    let refusal = problem(platform.server.try_put(path, &policy).await).await;
+    // Version 0.2 knows this kind.
+    let policy = json!({"spec": {"application": "shop", "timeout_ms": 800}});
+    server
+        .put(
+            "/v1/trafficpolicies/limit?scope=union/core/production",
+            &policy,
+        )
+        .await;
+
+    let path = "/v1/datacenters/a";
+    let mut spec = server.get(path).await["spec"].take();
+    spec["telemetry"]["logs"] = json!({"loki": "https://127.0.0.1:3100", "tenant": "bank"});
+    let data_center = json!({"spec": spec});
+    let refusal = problem(server.try_put(path, &data_center).await).await;
     assert!(refusal.detail.contains("during an upgrade"), "{refusal:?}");
 
-    let params = json!({"version": NEW});
-    platform.hosts.run(&platform.server, FINALIZE, params).await;
-    platform.server.wait_for_cache().await;
-    platform.server.put(path, &policy).await;
+    platform
+        .hosts
+        .run(server, FINALIZE, json!({"version": NEW}))
+        .await;
+    server.wait_for_cache().await;
+    let response = server.try_put(path, &data_center).await;
+    assert!(
+        response.status().is_success(),
+        "{:?}",
+        response.text().await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

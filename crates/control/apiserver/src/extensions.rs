@@ -16,7 +16,7 @@ use dujiang_control_core::{Extensions, audit};
 use dujiang_store::versioned::RecordTypes;
 use dujiang_types::version::{PLATFORM_VERSION_KEY, PlatformVersion};
 
-use crate::authn::{deleted_users, factors, sessions};
+use crate::authn::{factors, sessions};
 use crate::flow_control::FlowControl;
 use crate::garbage_collector::GarbageCollector;
 use crate::revocation::HostRevocation;
@@ -55,8 +55,6 @@ pub fn extensions() -> Extensions {
 
     let everywhere = |name| Settings::new(name).on_every_server();
     extensions.controller(everywhere("audit-summary"), tasks::flush_audit_summaries);
-    let deletions = everywhere("deleted-users").backoff_max(deleted_users::INTERVAL);
-    extensions.controller(deletions, deleted_users::follow);
     extensions.controller(everywhere("store-size"), store_size::monitor);
     extensions.controller(everywhere(status::PUBLISHER), |_| status::Publisher);
     extensions.controller(Settings::new("garbage-collector"), |_| GarbageCollector);

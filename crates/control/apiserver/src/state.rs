@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use crate::audit::{AuditLog, Audited};
 use crate::authn::certificate_expiry::CertificateExpiries;
-use crate::authn::deleted_users::DeletedUsers;
+use crate::authn::deleted_users;
 use crate::authn::limits::Limits;
 use crate::authn::oidc::OidcClient;
 use crate::authn::passwords::Hasher;
@@ -124,9 +124,7 @@ impl ServerState {
 
         let closing = watch::Sender::new(false);
         let hasher = Hasher::default();
-        let deleted_users = Arc::new(DeletedUsers::default());
         extensions.insert(Arc::clone(&audit_log));
-        extensions.insert(Arc::clone(&deleted_users));
         extensions.insert(Arc::new(CertificateExpiries::default()));
         extensions.insert(hasher.clone());
         extensions.insert(ClientIdentity(trust.identity.clone()));
@@ -137,7 +135,8 @@ impl ServerState {
         });
         trust.grant_capabilities(&mut extensions)?;
 
-        deleted_users.scan(&*store, Timestamp::now()).await?;
+        // Audit entries have the system's time, whatever the cluster's clock is.
+        extensions.insert(deleted_users::scan(&*store, Timestamp::now()).await?);
         let cluster =
             Cluster::load(store, election_store, &audited, name, kinds, extensions).await?;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dujiang_access::audit::Entry;
-use dujiang_access::{Grant, Role, duty, member};
+use dujiang_access::{Grant, duty, member};
 use dujiang_api::operation::{UserAccess, UserChange};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::{persons, users};
@@ -12,6 +12,7 @@ use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::Txn;
 use dujiang_types::validation::join;
+use dujiang_types::version::Feature;
 use dujiang_types::{Code, Revision};
 use uuid::Uuid;
 
@@ -68,7 +69,7 @@ pub(crate) async fn plan(
     }
 
     let old_roles = old.as_ref().map(|old| &old.value.roles);
-    check_security_roles(cluster, &roles, old_roles, *disabled)?;
+    check_duties(cluster, &roles, *disabled)?;
     check_scopes(cluster, &roles, old_roles).await?;
     let provider_name = match provider_name {
         Some(new) => check_provider_name(cluster, name, new).await?,
@@ -169,10 +170,7 @@ async fn check_provider_name(
     name: &str,
     provider_name: &str,
 ) -> ApiResult<Option<String>> {
-    if cluster.is_platform_upgrading() {
-        let detail = "provider_name: cannot change during an upgrade; finalize the upgrade first";
-        return Err(ApiError::new(Code::Rejected, detail));
-    }
+    cluster.check_feature(Feature::ProviderName)?;
     if provider_name.is_empty() {
         return Ok(None);
     }
@@ -208,25 +206,8 @@ fn parse_roles(name: &str, roles: &BTreeSet<String>) -> ApiResult<BTreeSet<Grant
     Ok(roles)
 }
 
-/// Checks that the roles respect the separation of duties, and that every control server knows them.
-fn check_security_roles(
-    cluster: &Cluster,
-    roles: &BTreeSet<Grant>,
-    old_roles: Option<&BTreeSet<Grant>>,
-    is_disabled: bool,
-) -> ApiResult<()> {
-    let has_new_role = |grants: &BTreeSet<Grant>| {
-        let mut roles = grants.iter().map(|grant| grant.role);
-        roles.any(|role| role == Role::SecurityAdministrator)
-    };
-    if has_new_role(roles)
-        && !old_roles.is_some_and(has_new_role)
-        && cluster.is_platform_upgrading()
-    {
-        let detail = "a security administrator cannot be appointed during an upgrade; finalize the upgrade first";
-        return Err(ApiError::new(Code::Rejected, detail));
-    }
-
+/// Checks that the roles respect the separation of duties.
+fn check_duties(cluster: &Cluster, roles: &BTreeSet<Grant>, is_disabled: bool) -> ApiResult<()> {
     let cache = cluster.unguarded_snapshot();
     if !is_disabled && cache.settings().security.separates_duties() {
         duty::check(roles).map_err(|conflict| ApiError::invalid(format!("roles: {conflict}")))?;

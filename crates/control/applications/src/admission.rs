@@ -48,12 +48,7 @@ impl AdmissionStep for ApplicationAdmission {
                 documents::check_application_name(new.name())?;
             }
 
-            let old = old.and_then(|old| typed(old).ok()).map(|old| old.spec);
-            check_platform_support(
-                context.unguarded(),
-                &typed::<ApplicationSpec>(new)?.spec,
-                old.as_ref(),
-            )?;
+            check_platform_support(context.unguarded(), &typed::<ApplicationSpec>(new)?.spec)?;
         }
 
         if let (Some(old), None) = (old, &request.new)
@@ -96,11 +91,10 @@ impl AdmissionStep for ApplicationAdmission {
                 if let Some(stored) = &stored {
                     documents::check_rollback(&context.reader, &config, stored)?;
                 }
-                documents::admit(
-                    context.unguarded(),
-                    &mut config,
-                    stored.map(|stored| stored.spec),
-                )?;
+                // A client that changes only the values must not erase the documents.
+                if config.spec.documents.is_none() {
+                    config.spec.documents = stored.and_then(|stored| stored.spec.documents);
+                }
                 config
                     .status
                     .record(&config.spec, &caller.name, context.now());
@@ -234,45 +228,12 @@ fn check_storage<K: BucketBacked>(
 }
 
 /// Refuses the fields of an application that the platform cannot honor at present.
-fn check_platform_support(
-    cluster: &Cluster,
-    spec: &ApplicationSpec,
-    old: Option<&ApplicationSpec>,
-) -> ApiResult<()> {
+fn check_platform_support(cluster: &Cluster, spec: &ApplicationSpec) -> ApiResult<()> {
     let cache = cluster.unguarded_snapshot();
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
     if spec.volume.is_some() && store.is_none_or(|store| store.spec.s3.is_some()) {
         return Err(ApiError::invalid(
             "spec.volume: needs an ObjectStore on SeaweedFS; ask an administrator to apply one, such as examples/storage.yaml",
-        ));
-    }
-
-    let has_standby = |spec: &ApplicationSpec| spec.database_options.standby.is_some();
-    if cluster.is_platform_upgrading() && has_standby(spec) && !old.is_some_and(has_standby) {
-        return Err(ApiError::new(
-            Code::Rejected,
-            "`database.standby` cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
-        ));
-    }
-
-    // Version 0.1 ignores these fields. For example, its agents would run a singleton on every host.
-    let features = |spec: &ApplicationSpec| {
-        [
-            spec.volume.is_some(),
-            spec.bucket.is_some_and(|bucket| bucket.mount),
-            spec.template().needs_lease(),
-            spec.members.is_some(),
-            !spec.uses.is_empty(),
-            spec.database_options.ctype.is_some(),
-        ]
-    };
-    let mut changes = features(spec)
-        .into_iter()
-        .zip(old.map(features).unwrap_or_default());
-    if cluster.is_platform_upgrading() && changes.any(|(is_used, was_used)| is_used && !was_used) {
-        return Err(ApiError::new(
-            Code::Rejected,
-            "a singleton, a volume, a mounted bucket, a service or a character type cannot be added during an upgrade of the platform; wait until the upgrade is finalized",
         ));
     }
     Ok(())

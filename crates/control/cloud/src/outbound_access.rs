@@ -64,10 +64,6 @@ impl AdmissionStep for OutboundAdmission {
         }
 
         match outbound_system(new) {
-            // Version 0.1 ignores `outbound_only`, and would also admit connections from the system.
-            Some(_) if context.unguarded().is_platform_upgrading() => Err(rejected(
-                "outbound access cannot be requested during an upgrade of the platform; wait until the upgrade is finalized",
-            )),
             Some(system) => check_destination(&context.reader, &system),
             None => check_reservation(&context.reader, new),
         }

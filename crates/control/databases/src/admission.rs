@@ -10,9 +10,10 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::error::ApiResult;
+use dujiang_types::version::Feature;
 
+use crate::applied;
 use crate::dependencies::check_extension;
-use crate::{agents, applied};
 
 /// Keeps a `MigrationSet` consistent with what its units have applied.
 pub(crate) struct AppliedMigrations;
@@ -39,13 +40,14 @@ impl AdmissionStep for AppliedMigrations {
         };
         let old = migrations(request.old.as_ref()).unwrap_or_default();
 
-        // The previous version of Dujiang cannot read a version above 32 bits, such as a timestamp.
         let has_long_version = |set: &[Migration]| {
             set.last()
                 .is_some_and(|last| i32::try_from(last.version).is_err())
         };
         if has_long_version(&new) && !has_long_version(&old) {
-            agents::check_current_version(context.unguarded())?;
+            context
+                .unguarded()
+                .check_feature(Feature::LongMigrationVersion)?;
         }
 
         // A rollout has made the same check against the databases themselves.
@@ -93,7 +95,6 @@ impl AdmissionStep for AllowedAudit {
             return Ok(());
         }
 
-        agents::check_current_version(context.unguarded())?;
         check_extension(context.unguarded(), &unit, PGAUDIT)
     }
 }

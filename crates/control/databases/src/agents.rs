@@ -41,16 +41,6 @@ pub(crate) fn is_unresponsive(error: &ApiError) -> bool {
     error.0.code == Code::Rejected && error.0.retry_after.is_some()
 }
 
-/// Fails during an upgrade of the platform. Call this before sending a command that the previous version does not know.
-pub(crate) fn check_current_version(cluster: &Cluster) -> ApiResult<()> {
-    if cluster.is_platform_upgrading() {
-        return Err(rejected(
-            "hosts of the previous version do not know this command; run `dujiang platform finalize` first",
-        ));
-    }
-    Ok(())
-}
-
 /// Returns the host of the unit's replica in `dc`, and the work that makes that host's agent run `command`. Fails if
 /// the unit has no replica there.
 fn task_for<'a>(unit: &'a Unit, dc: &DcId, command: Command) -> ApiResult<(&'a HostId, Work)> {

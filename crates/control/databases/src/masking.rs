@@ -44,7 +44,6 @@ impl MaskingVersion {
         application: &AppId,
         environment: &Scope,
     ) -> ApiResult<Self> {
-        agents::check_current_version(cluster)?;
         let metadata = policy(cluster, application)?.metadata;
 
         Ok(Self {
@@ -122,7 +121,6 @@ pub(crate) fn check_dump(cache: &ResourceCache, sha256: &str, to: &Scope) -> Api
 }
 
 async fn current_coverage(cluster: &Cluster, application: &str) -> ApiResult<MaskingCoverage> {
-    agents::check_current_version(cluster)?;
     let mut units = lineage::units(&cluster.unguarded_snapshot(), application);
     units.retain(|unit| !unit.spec.slots.is_empty());
     if units.is_empty() {

@@ -29,12 +29,10 @@ fn writer(cluster: &Cluster, source: &BackupSource) -> Option<Unit> {
 /// that the restore met then shows in the recovery window. A long verification continues after this function has
 /// returned.
 pub(crate) async fn request_verification(cluster: &Cluster, source: &BackupSource) {
-    // During a platform upgrade, the primary's agent may not know the command.
-    let is_upgrading = cluster.is_platform_upgrading();
     let Some(unit) = writer(cluster, source) else {
         return;
     };
-    if is_upgrading || unit.status.phase != Phase::Serving {
+    if unit.status.phase != Phase::Serving {
         return;
     }
 

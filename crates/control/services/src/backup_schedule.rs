@@ -13,6 +13,7 @@ use dujiang_control_core::operations::controller_operation;
 use dujiang_databases::file_backups::{self, BackupHistory};
 use dujiang_store::Txn;
 use dujiang_types::AppId;
+use dujiang_types::version::Feature;
 use jiff::Timestamp;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -71,8 +72,12 @@ impl Controller for BackupScheduler {
                 f64::from(is_overdue),
             ));
 
-            // A deleted service gets its final backup instead.
-            let is_busy = matches!(subject, Subject::Service(service) if service.metadata.deleted_at.is_some())
+            let is_deferred = match subject {
+                // A deleted service gets its final backup instead.
+                Subject::Service(service) => service.metadata.deleted_at.is_some(),
+                Subject::Cache(_) => cluster.check_feature(Feature::CacheBackup).is_err(),
+            };
+            let is_busy = is_deferred
                 || unfinished
                     .iter()
                     .any(|spec| spec.target.name == subject.id());

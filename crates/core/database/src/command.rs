@@ -98,7 +98,7 @@ pub enum Command {
     /// Returns a description of each damage.
     VerifyRepository,
     /// Does the same as `VerifyRepository`, and then records a successful test restore. Only the primary writes to the
-    /// repository. An agent of version 0.1 verifies nothing, and returns null.
+    /// repository.
     MarkVerified {
         /// The pgBackRest label of the backup whose test restore has succeeded.
         backup: String,

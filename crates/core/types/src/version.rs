@@ -1,4 +1,4 @@
-//! Versions of Dujiang, the formats in which they store records, and the version skew rule.
+//! Versions of Dujiang, their store formats and new features, and the version skew rule.
 
 use std::ops::RangeInclusive;
 
@@ -154,6 +154,58 @@ pub struct PlatformVersion {
     pub upgraded_at: Option<Timestamp>,
 }
 
+/// A feature that the servers or agents of an earlier version would mishandle. The platform refuses the feature during an
+/// upgrade from such a version.
+///
+/// Only adjacent versions meet, so a variant and its checks can be deleted once the variant's version is released.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// An earlier agent leaves out the objects that were written after the bucket's backup.
+    BucketRestoreBetweenBackups,
+    /// An earlier server lacks the workflows, and an earlier agent takes the task for a member's task.
+    CacheBackup,
+    /// An earlier agent exports telemetry without the tenant.
+    ExportTenant,
+    /// An earlier server ignores the backup's name, and would restore the application's databases.
+    FinalBackupRestore,
+    /// An earlier agent does not force row security on the imported tables.
+    ImportWithRowSecurity,
+    /// An earlier version cannot decode a migration's version above 32 bits.
+    LongMigrationVersion,
+    /// An earlier server ignores a user's name at the OIDC provider.
+    ProviderName,
+    /// An earlier agent cannot decode the command.
+    RestorePrecheck,
+    /// An earlier version always names the bucket in the path.
+    S3Addressing,
+}
+
+impl Feature {
+    /// The version that introduced the feature, and the feature's name in a refusal.
+    fn introduction(self) -> ([u32; 3], &'static str) {
+        match self {
+            Self::BucketRestoreBetweenBackups => ([0, 3, 0], "a bucket's restore between backups"),
+            Self::CacheBackup => ([0, 3, 0], "a backup or restore of a durable cache"),
+            Self::ExportTenant => ([0, 3, 0], "a telemetry export's `tenant`"),
+            Self::FinalBackupRestore => ([0, 3, 0], "the restore of a final backup"),
+            Self::ImportWithRowSecurity => ([0, 3, 0], "the import of a database"),
+            Self::LongMigrationVersion => ([0, 3, 0], "a migration's version above 2147483647"),
+            Self::ProviderName => ([0, 3, 0], "`provider_name`"),
+            Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
+            Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
+        }
+    }
+}
+
+/// A host may still run a version that lacks the feature.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{feature} is not available during an upgrade of the platform; wait until the upgrade is finalized"
+)]
+pub struct UnavailableFeature {
+    feature: &'static str,
+}
+
 /// Why a version must not run on the platform.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -186,6 +238,16 @@ impl PlatformVersion {
     /// Whether a host may run this version now.
     pub fn allows(&self, version: &str) -> bool {
         self.current == version || self.target.as_deref() == Some(version)
+    }
+
+    /// Fails during an upgrade from a version that lacks `feature`.
+    pub fn check_feature(&self, feature: Feature) -> Result<(), UnavailableFeature> {
+        let (since, feature) = feature.introduction();
+        if self.target.is_none() || parse(&self.current).is_ok_and(|current| current >= since) {
+            return Ok(());
+        }
+
+        Err(UnavailableFeature { feature })
     }
 
     /// Checks an upgrade to `version` against the version skew rule: at most two versions run at a time, and the two
@@ -242,6 +304,24 @@ pub fn parse(version: &str) -> Result<[u32; 3], SkewError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refuses_a_feature_only_during_an_upgrade_from_a_version_without_it() {
+        for (current, target, is_available) in [
+            ("0.2.0", None, true),
+            ("0.2.7", Some("0.3.0"), false),
+            ("0.3.0", Some("0.3.1"), true),
+            ("0.3.1", Some("0.4.0"), true),
+        ] {
+            let platform = PlatformVersion {
+                current: current.to_owned(),
+                target: target.map(str::to_owned),
+                ..PlatformVersion::of(&Build::RELEASE)
+            };
+            let outcome = platform.check_feature(Feature::CacheBackup);
+            assert_eq!(outcome.is_ok(), is_available, "{platform:?}");
+        }
+    }
 
     #[test]
     fn allows_only_adjacent_versions() {

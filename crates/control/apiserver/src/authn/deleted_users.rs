@@ -1,53 +1,33 @@
 //! Finds the users that version 0.1 deleted, so that their credentials and requests do not pass for a break-glass
 //! certificate holder's.
 //!
-//! Version 0.1 keeps no record of a deleted user, but commits an audit entry together with the deletion. Each server
-//! reads the new audit entries before it serves requests. It then follows the log, because another server may still run
-//! version 0.1. For each deletion, the server writes the record that this version would have written.
+//! Version 0.1 kept no record of a deleted user, but committed an audit entry together with the deletion. The first server
+//! that opens a store reads the audit log once. For each deletion, the server writes the record that is missing.
 //!
-//! The [`DeletionScan`] record says how far the log has been read. An entry that is archived or damaged before any
-//! server has read it could be the deletion of any user, so the record also says when the latest such gap ended.
-
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+//! The [`DeletionScan`] record says that the log has been read. An entry that was archived or damaged by then could be
+//! the deletion of any user, so the record also says when the latest such gap ended.
 
 use dujiang_access::audit::{Entry, Head};
 use dujiang_access::member;
 use dujiang_access::person::Person;
+use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::persons::{self, DeletionScan};
 use dujiang_control_core::accounts::users;
-use dujiang_control_core::audit::{HEAD_KEY, PREFIX, key};
+use dujiang_control_core::audit::{HEAD_KEY, PREFIX};
 use dujiang_control_core::cache::DELETION_SCAN_KEY;
 use dujiang_control_core::codec::{self, Stored};
-use dujiang_control_core::controller::Periodic;
-use dujiang_control_core::{Cluster, UnfencedStore};
-use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, Txn};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::audit_history::COLLECTION;
 
-pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// The stored position is updated when it is this many audit entries behind, or is behind and [`SAVE_INTERVAL`] old.
-/// Both limits are far below the archive's, so an entry is never archived before the stored position has passed it.
-const SAVE_ENTRIES: u64 = 200;
-const SAVE_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
-/// The maximum number of new audit entries that are read one by one. For more entries, the whole log is listed.
-const SINGLE_READS_MAX: u64 = 2 * SAVE_ENTRIES;
 /// With at least this many audit entries in the store, older entries may have left the store before their time.
 const FULL_LOG_ENTRIES: usize = COLLECTION.stored_max / 10 * 9;
 
-/// This server's progress in the audit log, as far as the store does not have it yet.
-#[derive(Debug, Default)]
-pub(crate) struct DeletedUsers(Mutex<Progress>);
-
-#[derive(Debug, Default)]
-struct Progress {
-    /// The sequence number of the newest audit entry that has been read, and whose findings are in the store.
-    read_through: u64,
-    /// The time of the latest deletion or gap that could not be written, for example because the store is full.
-    unsaved_until: Option<Timestamp>,
-}
+/// The time of the latest deletion or gap that this server has found but could not write, for example because the store
+/// is full. The next server that starts tries again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct UnsavedFindings(Option<Timestamp>);
 
 /// What a search of the audit log has found about deleted users: the deletions that left no record, and the latest gap
 /// in the log.
@@ -55,67 +35,44 @@ struct Progress {
 struct Findings {
     /// The name and time of each deletion that left no record, oldest first.
     deletions: Vec<(String, Timestamp)>,
-    /// The end of the latest gap in the range.
+    /// The end of the latest gap in the log.
     unknown_until: Option<Timestamp>,
 }
 
-impl DeletedUsers {
-    /// Reads the new audit entries, and writes the deletions and gaps among them to `store`. Returns false if a write
-    /// has failed, in which case the next call tries again. Fails if the store cannot be read.
-    ///
-    /// A server calls this before it fills its cache, so that the first request already sees the records.
-    pub(crate) async fn scan(&self, store: &dyn Store, now: Timestamp) -> Result<bool> {
-        loop {
-            let stored = read_scan(store).await?;
-            let newest = newest_seq(store).await?;
-
-            // Without the stored record, the earlier gaps must be found again.
-            if stored.value == DeletionScan::default() {
-                lock(&self.0).read_through = 0;
-            }
-
-            // A position beyond the newest entry belongs to a log that has been replaced.
-            let positions = [stored.value.read_through, lock(&self.0).read_through];
-            let known = positions.into_iter().filter(|seq| *seq <= newest).max();
-            let known = known.unwrap_or_default();
-
-            let entries = entries_after(store, known, newest).await?;
-            let findings = Findings::of(&entries, known, newest, now);
-
-            match save(store, &stored, &findings, newest, now).await {
-                Ok(true) => {
-                    lock(&self.0).read_through = newest;
-                    return Ok(true);
-                }
-                // Another server has just stored its position, so fewer entries are left to read.
-                Ok(false) => {}
-                // A full store must not keep the server from starting, because only a running server can compact it.
-                Err(error) => {
-                    tracing::warn!(%error, "cannot record the deletions of users; retrying");
-                    let mut progress = lock(&self.0);
-                    // The first time is kept, so that a new break-glass certificate works, and can compact the store.
-                    progress.unsaved_until = progress.unsaved_until.or(findings.latest());
-                    return Ok(false);
-                }
-            }
-        }
+/// Reads the audit log, unless a server has done so, and writes its deletions and gaps to `store`. Fails if the store
+/// cannot be read.
+///
+/// A server calls this before it fills its cache, so that the first request already sees the records.
+pub(crate) async fn scan(store: &dyn Store, now: Timestamp) -> Result<UnsavedFindings> {
+    let stored = read_scan(store).await?;
+    if stored.value.read_through > 0 {
+        return Ok(UnsavedFindings(None));
     }
+
+    let newest = newest_seq(store).await?;
+    let findings = Findings::of(&store.list(PREFIX).await?.entries, newest, now);
+
+    // A full store must not keep the server from starting, because only a running server can compact it.
+    if let Err(error) = save(store, &stored, &findings, newest, now).await {
+        tracing::warn!(%error, "cannot record the deletions of users");
+        return Ok(UnsavedFindings(findings.latest()));
+    }
+
+    Ok(UnsavedFindings(None))
 }
 
-/// Adds to `person` the findings that this server could not write to the store. Until the write succeeds, they count as
-/// a gap in the audit log.
+/// Adds to `person` the findings that this server could not write to the store. They count as a gap in the audit log.
 pub(crate) fn complete(cluster: &Cluster, mut person: Person) -> Person {
-    let progress = lock(&cluster.extension::<Arc<DeletedUsers>>().0);
-    person.unknown_until = person.unknown_until.max(progress.unsaved_until);
+    let UnsavedFindings(until) = cluster.extension();
+    person.unknown_until = person.unknown_until.max(*until);
     person
 }
 
 impl Findings {
-    /// Examines the audit entries after the sequence number `known`, up to `newest`. `entries` is the result of
-    /// [`entries_after`].
-    fn of(entries: &[dujiang_store::Entry], known: u64, newest: u64, now: Timestamp) -> Self {
+    /// Examines `entries`, which are all audit entries in the store, up to the sequence number `newest`.
+    fn of(entries: &[dujiang_store::Entry], newest: u64, now: Timestamp) -> Self {
         let mut findings = Self::default();
-        let mut position = known;
+        let mut position = 0;
 
         // The latest possible time of a missing entry. Unless the log is full, its start is archived only for its age.
         let mut missing_until = if entries.len() < FULL_LOG_ENTRIES {
@@ -155,7 +112,7 @@ impl Findings {
     }
 }
 
-/// Reads the stored result of earlier scans. If the record is missing or damaged, the whole log must be read again.
+/// Reads the stored result of the scan. If the record is missing or damaged, the whole log must be read again.
 async fn read_scan(store: &dyn Store) -> Result<Stored<DeletionScan>> {
     let Some(entry) = store.get(DELETION_SCAN_KEY).await? else {
         return Ok(Stored::default());
@@ -183,28 +140,6 @@ async fn newest_seq(store: &dyn Store) -> Result<u64> {
     }
 }
 
-/// Reads the audit entries after the sequence number `known`, up to `newest`. If there are many, or one is missing,
-/// returns all entries in the store.
-async fn entries_after(
-    store: &dyn Store,
-    known: u64,
-    newest: u64,
-) -> Result<Vec<dujiang_store::Entry>> {
-    if newest - known > SINGLE_READS_MAX {
-        return Ok(store.list(PREFIX).await?.entries);
-    }
-
-    let mut entries = Vec::new();
-    for previous in known..newest {
-        match store.get(&key(previous + 1)).await? {
-            Some(entry) => entries.push(entry),
-            None => return Ok(store.list(PREFIX).await?.entries),
-        }
-    }
-
-    Ok(entries)
-}
-
 /// The names of the platform's users whose accounts `entry` deletes without writing a record of the deletion.
 fn unrecorded_deletions(entry: &Entry) -> Vec<&str> {
     let is_written = |key: String| entry.after.get(key).is_some();
@@ -216,38 +151,29 @@ fn unrecorded_deletions(entry: &Entry) -> Vec<&str> {
         .collect()
 }
 
-/// Writes the `findings` in the audit entries up to `newest`, and then the position `newest` if an update is due.
-/// Returns false if another server has changed the `stored` record in the meantime.
+/// Writes the `findings` in the audit entries up to `newest`, and then the record of the scan. If another server has
+/// changed the `stored` record in the meantime, that server's record stays.
 async fn save(
     store: &dyn Store,
     stored: &Stored<DeletionScan>,
     findings: &Findings,
     newest: u64,
     now: Timestamp,
-) -> Result<bool> {
+) -> Result<()> {
     for (name, deleted_at) in &findings.deletions {
         record_deletion(store, name, *deleted_at).await?;
     }
 
-    let old = &stored.value;
-    let lag = newest.abs_diff(old.read_through);
-    let is_due = findings.latest().is_some()
-        || *old == DeletionScan::default()
-        || lag >= SAVE_ENTRIES
-        || (lag > 0 && now.duration_since(old.saved_at) >= SAVE_INTERVAL);
-    if !is_due {
-        return Ok(true);
-    }
-
     let new = DeletionScan {
-        read_through: newest,
-        unknown_until: old.unknown_until.max(findings.unknown_until),
+        // The position 0 would ask for another scan. Version 0.1 cannot write the first entry of a log that is still empty.
+        read_through: newest.max(1),
+        unknown_until: stored.value.unknown_until.max(findings.unknown_until),
         saved_at: now,
     };
     let txn = Txn::new()
         .check(DELETION_SCAN_KEY, stored.revision)
         .put(DELETION_SCAN_KEY, codec::encode(&new)?);
-    Ok(store.transact(txn).await?.committed().is_some())
+    store.transact(txn).await.map(drop)
 }
 
 /// Writes the record that the user `name` was deleted at `deleted_at`, unless the store already has a revocation from
@@ -270,28 +196,6 @@ async fn record_deletion(store: &dyn Store, name: &str, deleted_at: Timestamp) -
     store.transact(txn).await.map(drop)
 }
 
-/// The job with which every server follows the audit log.
-pub(crate) fn follow(cluster: &Cluster) -> Periodic {
-    let cluster = cluster.handle();
-    Periodic::new(INTERVAL, move || {
-        let cluster = cluster.clone();
-        Box::pin(async move {
-            let deleted_users = cluster.extension::<Arc<DeletedUsers>>();
-            let store = &*cluster.extension::<UnfencedStore>().0;
-
-            // Audit entries have the system's time, whatever the cluster's clock is.
-            let is_saved = deleted_users.scan(store, Timestamp::now()).await?;
-            if is_saved && lock(&deleted_users.0).unsaved_until.is_some() {
-                // Certificates are checked against the cache, so the cache must have the new records first.
-                cluster.cache.linearizable().await?;
-                lock(&deleted_users.0).unsaved_until = None;
-            }
-
-            Ok(())
-        })
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
@@ -299,6 +203,7 @@ mod tests {
     use dujiang_access::audit::{AuditEvent, AuthMethod};
     use dujiang_access::person::AccessEnded;
     use dujiang_api::status::Restored;
+    use dujiang_control_core::audit::key;
     use dujiang_store::{Layered, RedbStore, StoreLayer, TxnOutcome};
     use dujiang_types::Revision;
     use serde_json::{Value, json};
@@ -382,8 +287,8 @@ mod tests {
 
         /// Scans the log as a server does that has just started.
         async fn start(&self, second: i64) {
-            let server = DeletedUsers::default();
-            assert!(server.scan(&self.store, at(second)).await.unwrap());
+            let unsaved = scan(&self.store, at(second)).await.unwrap();
+            assert_eq!(unsaved, UnsavedFindings(None));
         }
 
         async fn person(&self, name: &str) -> Person {
@@ -398,10 +303,9 @@ mod tests {
     #[tokio::test]
     async fn deletions_by_the_old_version_get_a_record() {
         let mut log = Fixture::new().await;
-        let server = DeletedUsers::default();
         log.delete("li", 200).await;
         log.work(1, 200).await;
-        server.scan(&log.store, at(NOW)).await.unwrap();
+        log.start(NOW).await;
 
         let li = log.person("li").await;
         let revoked = Err(AccessEnded::Revoked("li".to_owned()));
@@ -409,11 +313,6 @@ mod tests {
         assert_eq!(li.check_creator(at(100)), revoked);
         assert_eq!(li.check_present(at(300)), Ok(()));
         assert_eq!(log.person("wang").await.check_request(at(100)), Ok(()));
-
-        // During the upgrade, an old server deletes Wang.
-        log.delete("wang", 400).await;
-        server.scan(&log.store, at(NOW)).await.unwrap();
-        assert_eq!(log.person("wang").await.revoked_at, Some(at(400)));
         assert_eq!(log.gap_end().await, None);
     }
 
@@ -423,20 +322,13 @@ mod tests {
         log.work(1, 100).await;
         log.delete("li", 200).await;
         log.work(FULL_LOG_ENTRIES, 300).await;
-        let unread = codec::encode(&DeletionScan {
-            read_through: 1,
-            unknown_until: None,
-            saved_at: at(100),
-        });
-
         log.start(NOW).await;
         log.commit(Txn::new().delete(key(1)).delete(key(2))).await;
         log.start(NOW).await;
         assert_eq!(log.gap_end().await, None);
 
-        // After a rollback that followed the first entry, no server would have read the second entry.
-        log.commit(Txn::new().put(DELETION_SCAN_KEY, unread.unwrap()))
-            .await;
+        // In a store that no server has scanned, the missing entries are unread.
+        log.commit(Txn::new().delete(DELETION_SCAN_KEY)).await;
         log.start(NOW).await;
         assert_eq!(log.gap_end().await, Some(at(300)));
     }
@@ -469,7 +361,8 @@ mod tests {
 
         // No later entry limits the time of the newest one.
         log.work(1, 300).await;
-        log.commit(Txn::new().put(key(4), "0")).await;
+        log.commit(Txn::new().put(key(4), "0").delete(DELETION_SCAN_KEY))
+            .await;
         for second in [NOW, NOW + 1] {
             log.start(second).await;
             assert_eq!(log.gap_end().await, Some(at(NOW)));
@@ -477,25 +370,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn position_is_written_rarely() {
+    async fn log_is_scanned_once() {
         let mut log = Fixture::new().await;
-        let day = SAVE_INTERVAL.as_secs();
         log.start(1).await;
+        log.work(3, 100).await;
+        log.commit(Txn::new().delete(key(1)).delete(key(2))).await;
 
-        for (count, second, is_written) in [
-            (199, 1, false),
-            (1, 2, true),
-            (1, 3, false),
-            (0, day + 2, true),
-            (0, 9 * day, false),
-        ] {
-            log.work(count, second).await;
-            let before = log.store.revision().await.unwrap();
-            log.start(second).await;
-
-            let after = log.store.revision().await.unwrap();
-            assert_eq!(after != before, is_written, "second {second}");
-        }
+        let before = log.store.revision().await.unwrap();
+        log.start(NOW).await;
+        assert_eq!(log.store.revision().await.unwrap(), before);
+        assert_eq!(log.gap_end().await, None);
     }
 
     #[tokio::test]
@@ -545,14 +429,13 @@ mod tests {
     #[tokio::test]
     async fn deletion_that_cannot_be_written_is_kept_and_retried() {
         let mut log = Fixture::new().await;
-        let server = DeletedUsers::default();
         log.delete("li", 200).await;
 
         let full = Layered(Full(&log.store));
-        assert!(!server.scan(&full, at(NOW)).await.unwrap());
-        assert_eq!(lock(&server.0).unsaved_until, Some(at(200)));
+        let unsaved = scan(&full, at(NOW)).await.unwrap();
+        assert_eq!(unsaved, UnsavedFindings(Some(at(200))));
 
-        assert!(server.scan(&log.store, at(NOW)).await.unwrap());
+        log.start(NOW).await;
         assert_eq!(log.person("li").await.revoked_at, Some(at(200)));
     }
 }

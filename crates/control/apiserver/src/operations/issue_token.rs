@@ -108,13 +108,7 @@ impl Workflow for IssueTokenWorkflow {
     const ACTION: Option<Action> = None;
     const EVIDENCE: bool = false;
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &IssueToken) -> ApiResult<Admission> {
-        // A control server of the previous version does not know this workflow.
-        if ctx.cluster.is_platform_upgrading() {
-            let detail = "a service account's token cannot be requested during an upgrade; finalize the upgrade first";
-            return Err(ApiError::new(Code::Rejected, detail));
-        }
-
+    async fn admit(_: &mut Context, _: &Caller, params: &IssueToken) -> ApiResult<Admission> {
         let summary = format!(
             "issue a token of the service account {} as {} until {:.0}",
             params.user,

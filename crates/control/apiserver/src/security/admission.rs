@@ -1,4 +1,4 @@
-//! Decides who may change the security fields of the settings and of tenants, and when such a change is possible.
+//! Decides who may change the security fields of the settings and of tenants, and which changes need approval.
 
 use dujiang_access::{Role, duty};
 use dujiang_api::settings::{Settings, SettingsSpec};
@@ -73,20 +73,12 @@ impl AdmissionStep for SecurityAdmission {
             }
         }
 
-        let is_new_control = match plural {
+        let is_guarded = match plural {
             TENANTS => is_changed("oidc"),
             _ => is_changed("security") || is_changed("proxies"),
         };
-        if !is_new_control {
+        if !is_guarded {
             return Ok(());
-        }
-
-        // A control server of the previous version would ignore the change.
-        if context.unguarded().is_platform_upgrading() {
-            return Err(ApiError::new(
-                Code::Rejected,
-                "the security settings cannot change during an upgrade; finalize the upgrade first",
-            ));
         }
 
         if plural == SettingsSpec::PLURAL {

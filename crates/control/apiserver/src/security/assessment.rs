@@ -15,10 +15,9 @@ use dujiang_control_core::accounts::persons;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::LocalServer;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_control_core::{Cluster, UnfencedStore, codec, proxy};
-use dujiang_types::Code;
 use dujiang_types::rule::Verdict;
 use dujiang_workflow::{Progress, Step};
 use futures_util::{StreamExt as _, stream};
@@ -54,14 +53,7 @@ impl Workflow for AssessSecurityWorkflow {
         vec![Lock::exclusive("assessment", "security")]
     }
 
-    async fn admit(ctx: &mut Context, _: &Caller, _: &AssessSecurity) -> ApiResult<Admission> {
-        // A control server of the previous version does not know this workflow.
-        if ctx.cluster.is_platform_upgrading() {
-            let detail =
-                "the platform cannot be assessed during an upgrade; finalize the upgrade first";
-            return Err(ApiError::new(Code::Rejected, detail));
-        }
-
+    async fn admit(_: &mut Context, _: &Caller, _: &AssessSecurity) -> ApiResult<Admission> {
         Ok(Admission::harmless("assess the security controls"))
     }
 

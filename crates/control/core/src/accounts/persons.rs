@@ -32,7 +32,8 @@ pub struct DeletedUser {
 /// store has one such record, under [`DELETION_SCAN_KEY`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionScan {
-    /// The sequence number of an audit entry. Each deletion up to that entry has a record, or lies in a gap.
+    /// The sequence number of an audit entry. Each deletion up to that entry has a record, or lies in a gap. 0 until a
+    /// server has read the log.
     pub read_through: u64,
     /// The end of the latest gap: a period whose audit entries had left the store, or were damaged, before any server
     /// read them. `None` if there has been no gap.
@@ -97,7 +98,8 @@ fn decode(
     let deleted = deleted.map(codec::decode::<DeletedUser>).transpose()?;
     let deleted_at = deleted.map(|stored| stored.value.at);
 
-    // A damaged record could hide any gap, but must not lock out the users who have accounts. The next scan replaces it.
+    // A damaged record could hide any gap, but must not lock out the users who have accounts. The next server that
+    // starts replaces it.
     let unknown_until = match scan.map(codec::decode::<DeletionScan>) {
         None => None,
         Some(Ok(scan)) => scan.value.unknown_until,

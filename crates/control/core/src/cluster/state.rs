@@ -16,7 +16,7 @@ use dujiang_store::fenced::Fenced;
 use dujiang_store::versioned::{RecordTypes, VersionedStore};
 use dujiang_store::{Entry, Resources, Store, Txn, TxnOutcome, resources};
 use dujiang_types::ids::check_name;
-use dujiang_types::version::Build;
+use dujiang_types::version::{Build, Feature};
 use dujiang_types::{Code, DcId, HostId, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::ControllerState;
@@ -33,7 +33,7 @@ use super::observed::Observed;
 use super::routing::{routing_table, update_table};
 use crate::cache::{Cache, ResourceCache, TransactionalStore};
 use crate::codec;
-use crate::error::{ApiError, ApiResult};
+use crate::error::{ApiError, ApiResult, rejected};
 
 /// How often the version of an unchanged routing table is advanced. This bounds how long a gateway that watches another
 /// server can appear to have outdated routes.
@@ -327,6 +327,14 @@ impl Cluster {
     /// Whether an upgrade of the platform is not finalized, so that hosts and servers may run the previous version.
     pub fn is_platform_upgrading(&self) -> bool {
         self.unguarded_snapshot().is_platform_upgrading()
+    }
+
+    /// Fails with status 409 during an upgrade of the platform from a version that lacks `feature`.
+    pub fn check_feature(&self, feature: Feature) -> ApiResult<()> {
+        match &self.unguarded_snapshot().platform_version {
+            Some(version) => version.check_feature(feature).map_err(rejected),
+            None => Ok(()),
+        }
     }
 
     /// Whether a host's agent has reported to this server recently enough for the platform's timing profile. False if

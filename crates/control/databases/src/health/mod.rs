@@ -115,7 +115,6 @@ async fn get_database_health(
         HealthTopic::Waits => history::waits(&cluster, &ids, range_s).await?,
         HealthTopic::Growth => history::growth(&cluster, &ids, range_s).await?,
         topic => {
-            agents::check_current_version(&cluster)?;
             let command = Command::Examine(HealthProbe {
                 topic,
                 sample_s: range_s,
@@ -168,7 +167,6 @@ async fn explain_statement(
     Query(PlanQuery { query_id }): Query<PlanQuery>,
 ) -> ApiResult<Json<StatementPlan>> {
     let unit = cluster.require::<UnitSpec>(&name).await?;
-    agents::check_current_version(&cluster)?;
 
     agents::call(
         &cluster,

@@ -126,7 +126,7 @@ async fn admit<K: BucketBacked>(ctx: &Context, params: &BackupVolume) -> ApiResu
     let Some(files) = selected::<K>(ctx, params).await? else {
         return Ok(None);
     };
-    task::check_support::<K>(&ctx.cluster)?;
+    repository(&ctx.cluster)?;
 
     if files.status.backups.len() >= BACKUPS_MAX {
         return Err(rejected(format!(

@@ -26,10 +26,12 @@ use dujiang_control_core::operations::{Context, Lock, wait};
 use dujiang_database::operation::RestoreApplication;
 use dujiang_hosts::work_report;
 use dujiang_types::HostId;
+use dujiang_types::version::Feature;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 
 use super::task::{self, Outcome, Sources};
+use crate::file_backups::repository;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VolumeStep {
@@ -139,8 +141,15 @@ fn summary<K: BucketBacked>(
         return Ok(None);
     };
 
-    task::check_support::<K>(cluster)?;
+    repository(cluster)?;
     let (backup, sources) = plan(cluster, files, params)?;
+    if sources.purged_uid.is_some() {
+        cluster.check_feature(Feature::FinalBackupRestore)?;
+    }
+    if sources.additions.is_some() {
+        cluster.check_feature(Feature::BucketRestoreBetweenBackups)?;
+    }
+
     let is_accepted = params.restore_volume || params.final_backup.is_some();
     if !task::is_bucket::<K>() && !is_accepted && !is_exact(&backup, params) {
         return Err(rejected(format!(

@@ -76,8 +76,8 @@ impl<'a, K: BucketBacked> Survey<'a, K> {
     fn of(cluster: &Cluster, cache: &'a ResourceCache) -> Self {
         let now = cluster.now();
         let schedule = repository(cluster).map(|repository| repository.schedule);
+        let can_start = schedule.is_ok();
         let schedule = schedule.unwrap_or_default();
-        let can_start = task::check_support::<K>(cluster).is_ok();
 
         let is_busy = |files: &Object<K>| {
             unfinished(cache).any(|spec| {

@@ -42,18 +42,6 @@ pub(crate) fn is_bucket<K: BucketBacked>() -> bool {
     K::KIND == BucketSpec::KIND
 }
 
-/// Fails if the platform cannot back up or restore a resource of the kind `K` at present.
-pub(super) fn check_support<K: BucketBacked>(cluster: &Cluster) -> ApiResult<()> {
-    // Version 0.1 has no backups of buckets, and would serve the original objects of a restored bucket.
-    if is_bucket::<K>() && cluster.is_platform_upgrading() {
-        return Err(rejected(
-            "a bucket cannot be backed up or restored during an upgrade of the platform; wait until the upgrade is finalized",
-        ));
-    }
-
-    repository(cluster).map(drop)
-}
-
 /// Starts or polls the task that applies `action` to the copy `bucket_uid` of `files`. The task never changes its
 /// host, because the first host might still be writing.
 pub(super) async fn poll<K: BucketBacked>(

@@ -236,12 +236,8 @@ async fn check(cluster: &Cluster, job: &FleetJob, unit: &UnitId) -> ApiResult<Ve
                 .notes);
         }
         FleetJob::Migrate(plan) => drop(migrate::pending(cluster, &record, &plan).await?),
-        FleetJob::Vacuum { .. } | FleetJob::Reindex => agents::check_current_version(cluster)?,
-        FleetJob::RebuildIndexes { .. } => {
-            agents::check_current_version(cluster)?;
-            check_unlinked(&record)?;
-        }
-        FleetJob::Finalize | FleetJob::Rotate => {}
+        FleetJob::RebuildIndexes { .. } => check_unlinked(&record)?,
+        FleetJob::Vacuum { .. } | FleetJob::Reindex | FleetJob::Finalize | FleetJob::Rotate => {}
     }
 
     Ok(Vec::new())

@@ -11,6 +11,7 @@ use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Admission;
 use dujiang_database::command::Command;
 use dujiang_database::import::ImportCommand;
+use dujiang_types::version::Feature;
 use dujiang_types::{OperationId, UnitId};
 use dujiang_unit::controller::closure;
 use dujiang_workflow::Progress;
@@ -61,6 +62,7 @@ pub(super) async fn admit_import(
     replace: bool,
     as_owner: bool,
 ) -> ApiResult<Admission> {
+    cluster.check_feature(Feature::ImportWithRowSecurity)?;
     let unit = import_target(cluster, id).await?;
     let subject = if as_owner {
         format!("{subject} without row security for the application's role")

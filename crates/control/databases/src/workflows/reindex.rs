@@ -36,7 +36,6 @@ use super::locks::DATABASE;
 use super::steps::{
     COPY_TIMEOUT_S, change_approval, check_unlinked, retry_on_primary, run_on_serving_primary,
 };
-use crate::agents;
 
 /// The number of moves after which a reindex gives up. The limit is low because the unit is closed while the moves keep
 /// failing.
@@ -89,7 +88,6 @@ impl Workflow for ReindexWorkflow {
         ReindexDatabase { database, to }: &ReindexDatabase,
     ) -> ApiResult<Admission> {
         let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        agents::check_current_version(&ctx.cluster)?;
 
         let summary = match to {
             None => format!("reindex {database}"),

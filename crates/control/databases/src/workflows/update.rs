@@ -195,7 +195,6 @@ pub(super) async fn preflight(
     }
 
     if change.set.contains_key(parameters::PGAUDIT_LOG) {
-        agents::check_current_version(cluster)?;
         check_extension(cluster, unit, PGAUDIT)?;
     }
 
@@ -233,11 +232,6 @@ async fn check_dependencies(
     may_reindex: bool,
 ) -> ApiResult<()> {
     let primary = reported(&ObservedState::of(cluster, unit), &unit.status.home).to_vec();
-
-    // Hosts of the platform's previous version neither report dependencies nor probe them.
-    if primary.is_empty() && cluster.is_platform_upgrading() {
-        return Ok(());
-    }
 
     // A standby that is down cannot be asked, and the update may be its remedy. It is compared before any move to it.
     let mut running = agents::view(cluster, unit).replicas;

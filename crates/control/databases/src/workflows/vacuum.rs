@@ -15,7 +15,6 @@ use dujiang_workflow::{Progress, Step};
 
 use super::locks;
 use super::steps::{COPY_TIMEOUT_S, change_approval, check_unlinked, run_on_serving_primary};
-use crate::agents;
 
 /// A vacuum takes no lock and needs no approval, because autovacuum does the same work at any time.
 pub(super) struct VacuumWorkflow;
@@ -33,7 +32,6 @@ impl Workflow for VacuumWorkflow {
         ctx.cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
-        agents::check_current_version(&ctx.cluster)?;
 
         Ok(Admission::harmless(format!("vacuum {}", params.database)))
     }
@@ -74,7 +72,6 @@ impl Workflow for RebuildIndexesWorkflow {
                 .require::<UnitSpec>(params.database.as_str())
                 .await?,
         )?;
-        agents::check_current_version(&ctx.cluster)?;
 
         let summary = format!("rebuild the indexes of {}", params.database);
         Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))

@@ -226,14 +226,9 @@ async fn mark_verified(attempt: &mut Attempt<'_>) -> ApiResult<Progress> {
 
     let mut findings = Vec::new();
     for (id, outcome) in attempt.restore.units.keys().zip(outcomes) {
-        let damage: Option<Vec<String>> = decode(outcome)?;
+        let damage: Vec<String> = decode(outcome)?;
         let name = name_of(id.as_str());
-        findings.extend(
-            damage
-                .iter()
-                .flatten()
-                .map(|cause| format!("{name}: {cause}")),
-        );
+        findings.extend(damage.iter().map(|cause| format!("{name}: {cause}")));
     }
     if findings.is_empty() {
         return Ok(Progress::Done);

@@ -20,6 +20,6 @@ pub(crate) fn register(extensions: &mut Extensions) {
     extensions
         .workflows
         .register::<finalize::FinalizeWorkflow>();
-    extensions.admission.push(Box::new(admission::NewKinds));
+    extensions.admission.push(Box::new(admission::NewFields));
     extensions.controller(Settings::new("platform-version"), |_| record::Initializer);
 }

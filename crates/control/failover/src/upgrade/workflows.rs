@@ -12,13 +12,11 @@ use dujiang_api::operation::{Operation, OperationState};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::cluster::unit_state::ObservedState;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow, recorded, wait,
 };
 use dujiang_hosts::Lockouts;
-use dujiang_types::UnitId;
 use dujiang_workflow::{Progress, Step};
 
 use super::{hosts, preflight, record};
@@ -154,7 +152,7 @@ pub(super) enum RollbackStep {
 }
 
 /// Fails if a unit has locked out the version to which the rollback returns. Returns a reason to wait while a primary
-/// does not answer, or has a write restriction that the earlier version could not lift.
+/// does not answer.
 async fn check_lockouts(
     cluster: &Arc<Cluster>,
     params: &RollBackPlatform,
@@ -176,31 +174,7 @@ async fn check_lockouts(
         }
     }
 
-    if version.starts_with("0.1.")
-        && !params.force
-        && let Some(unit) = write_restricted_unit(cluster)
-    {
-        return Ok(Some(format!(
-            "{unit} refuses new data, and version {version} cannot lift that restriction; free space on the unit's disk, or raise its size limit"
-        )));
-    }
-
     Ok(lockouts.reason_to_wait(params.force))
-}
-
-/// A unit whose primary refuses new data. Triggers enforce that restriction, and version 0.1 would never remove the triggers.
-fn write_restricted_unit(cluster: &Cluster) -> Option<UnitId> {
-    let cache = cluster.unguarded_snapshot();
-    let restricted = cache.units.iter().find(|(_, unit)| {
-        ObservedState::of(cluster, unit)
-            .fresh_report(&unit.status.home)
-            .is_some_and(|report| {
-                report.health.write_restriction.is_some()
-                    || report.health.inherited_write_restriction
-            })
-    });
-
-    restricted.map(|(id, _)| id.clone())
 }
 
 /// The workflow that returns all hosts to the version before an unfinalized upgrade. A rollback has no health checks,

@@ -369,13 +369,6 @@ fn must_keep_serving(cache: &ResourceCache, scope: &Scope) -> bool {
 fn check_reboot(cluster: &Cluster, units: &[&Unit], host: &HostId, dc: &DcId) -> ApiResult<()> {
     let cache = &cluster.unguarded_snapshot();
 
-    // A control server of the previous version cannot decode the phase.
-    if cache.is_platform_upgrading() {
-        return Err(rejected(
-            "a host cannot enter maintenance during an upgrade; finalize the upgrade first",
-        ));
-    }
-
     // The following checks count on the replicas and instances of all other hosts.
     for (other, resource) in cache.hosts.iter().filter(|(other, _)| *other != host) {
         let has_shared_unit = units.iter().any(|unit| is_on(unit, other));

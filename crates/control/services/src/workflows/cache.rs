@@ -20,6 +20,7 @@ use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Work
 use dujiang_databases::file_backups::{self, BACKUPS_MAX};
 use dujiang_hosts::tasks;
 use dujiang_types::AppId;
+use dujiang_types::version::Feature;
 use dujiang_types::versioned_secret::VersionedSecret;
 use dujiang_workflow::{Progress, Step};
 
@@ -44,6 +45,7 @@ impl Workflow for BackupCacheWorkflow {
     }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &BackupCache) -> ApiResult<Admission> {
+        ctx.cluster.check_feature(Feature::CacheBackup)?;
         let cache = require_cache(&ctx.cluster, &params.application).await?;
         file_backups::repository(&ctx.cluster)?;
         check_room(&cache)?;
@@ -114,6 +116,7 @@ impl Workflow for RestoreCacheWorkflow {
         caller: &Caller,
         params: &RestoreCache,
     ) -> ApiResult<Admission> {
+        ctx.cluster.check_feature(Feature::CacheBackup)?;
         let cache = require_cache(&ctx.cluster, &params.application).await?;
         let (FileBackup { time, .. }, record) = find_backup(&ctx.cluster, &cache, &params.backup)?;
         if let Some(record) = record

@@ -18,6 +18,7 @@ use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::final_backups;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
+use dujiang_types::version::Feature;
 use dujiang_workflow::{Progress, Step};
 
 use super::backup::{check_room, take_backup};
@@ -65,10 +66,11 @@ impl Workflow for RestoreWorkflow {
             task::require_script(&ctx.cluster, &params.service, DataScript::Restore).await?;
         let (FileBackup { time, .. }, record) =
             find_backup(&ctx.cluster, &service, &params.backup)?;
-        if let Some(record) = record
-            && !ctx.is_approval
-        {
-            final_backups::authorize(&ctx.cluster, caller, &record)?;
+        if let Some(record) = record {
+            ctx.cluster.check_feature(Feature::FinalBackupRestore)?;
+            if !ctx.is_approval {
+                final_backups::authorize(&ctx.cluster, caller, &record)?;
+            }
         }
 
         let id = &params.backup;

@@ -17,12 +17,6 @@ impl Attempt<'_> {
     /// Checks the tables and indexes of all restored copies with `pg_amcheck`. If a copy is corrupt, first commits the
     /// unit's condition `DataIntact`, and then fails.
     pub(crate) async fn check_integrity(&mut self) -> ApiResult<Progress> {
-        if self.ctx.cluster.is_platform_upgrading() {
-            let reason = "tables and indexes were not checked, because the platform's upgrade is not finalized";
-            self.log("warning", reason.to_owned());
-            return Ok(Progress::Done);
-        }
-
         let mut jobs = Vec::new();
         for (id, restored) in &self.restore.units {
             let copy = self.restore.copy.clone();

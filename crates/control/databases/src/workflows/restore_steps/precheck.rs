@@ -8,6 +8,7 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::command::Command;
 use dujiang_database::reconciliation::{PeerRole, Precheck};
+use dujiang_types::version::Feature;
 use dujiang_types::{AppId, UnitId};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -85,7 +86,7 @@ impl Proposal<'_> {
 }
 
 async fn ask(cluster: &Cluster, unit: &Unit, precheck: Precheck) -> ApiResult<Option<String>> {
-    agents::check_current_version(cluster)?;
+    cluster.check_feature(Feature::RestorePrecheck)?;
     let command = Command::PrecheckRestore(Box::new(precheck));
     agents::call(cluster, unit, &unit.status.home, command).await
 }
