@@ -3,13 +3,13 @@
 use async_trait::async_trait;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::{CanarySample, TrackSample};
-use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::{TestServer, host};
 use dujiang_harness::tenants::{id, make_cloud};
+use dujiang_release::rollout::RolloutSpec;
 use serde_json::{Value, json};
 
 use crate::delivery::releases::{COMMIT, package, upload};

@@ -4,7 +4,7 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::application::Application;
 use dujiang_api::application::canary::Canary;
 use dujiang_api::application::instances::{ApplicationStatus, DataCenterInstances};
-use dujiang_api::application::rollout::RolloutSpec;
+use dujiang_release::rollout::RolloutSpec;
 use dujiang_types::DcId;
 
 /// Updates the canary in the application's status to match `rollout`: starts the canary, changes its share of traffic,

@@ -9,16 +9,16 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::application::instances::{ApplicationStatus, UPDATED};
-use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::unit::initial::initial_unit;
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::initial_unit::initial_unit;
 use dujiang_control_core::{Cluster, admission, deletion};
+use dujiang_release::rollout::RolloutSpec;
 use dujiang_service::lock;
 use dujiang_types::DcId;
 use dujiang_types::shadow::is_shadow;

@@ -1,13 +1,13 @@
 //! The admission step that keeps every hostname within a domain that is delegated to its application.
 
 use dujiang_api::application::ApplicationSpec;
-use dujiang_api::traffic::domain::{DomainSpec, is_delegated};
 use dujiang_api::traffic::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::EnvironmentSpec;
+use dujiang_iaas::kinds::{DomainSpec, is_delegated};
 use dujiang_types::validation::join;
 use dujiang_types::{Code, FieldError, Scope};
 

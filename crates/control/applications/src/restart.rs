@@ -3,7 +3,6 @@
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
 use dujiang_api::application::process::START_TIMEOUT_S_MAX;
-use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::command::RestartApplication;
@@ -12,6 +11,7 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
+use dujiang_release::rollout::RolloutSpec;
 use dujiang_workflow::{Progress, Step};
 
 use crate::commands::require_active;

@@ -1,7 +1,6 @@
 //! The admission step for pipelines and their secrets. It also keeps releases and their applications under the rollouts' control.
 
 use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::{Document, Kind, Object};
 use dujiang_applications::encrypt_values;
@@ -12,6 +11,7 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::scopes::is_implicit_name;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
+use dujiang_release::rollout::RolloutSpec;
 use dujiang_types::{Code, Scope};
 
 use crate::keys::DeliveryKeys;

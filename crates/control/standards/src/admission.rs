@@ -4,7 +4,6 @@
 
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::config::ConfigSpec;
-use dujiang_api::unit::initial::initial_unit;
 use dujiang_api::unit::{Durability, UnitSpec};
 use dujiang_api::{Document, Kind as _};
 use dujiang_control_core::admission::{
@@ -12,6 +11,7 @@ use dujiang_control_core::admission::{
 };
 use dujiang_control_core::approval::Requirement;
 use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::initial_unit::initial_unit;
 use dujiang_control_core::visibility::Visibility;
 use dujiang_standards::{
     DEPENDENCY_KINDS, Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec,

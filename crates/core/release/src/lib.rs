@@ -15,9 +15,11 @@ pub mod pipeline;
 pub mod procfile;
 pub mod project;
 pub mod release;
+pub mod rollout;
 
 /// Registers the kinds of delivery. Each kind comes after the kinds to which it refers.
 pub fn register(registry: &mut dujiang_api::Registry) {
+    registry.register::<rollout::RolloutSpec>();
     registry.register::<release::RegistrySpec>();
     registry.register::<mirror::PackageMirrorSpec>();
     registry.register::<pipeline::PipelineSpec>();

@@ -4,8 +4,8 @@ use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT};
-use dujiang_api::config::variables::Invocation;
 use dujiang_launcher::PROGRAM_UID;
+use dujiang_program::variables::Invocation;
 use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
 use serde_json::{Value, json};
 

@@ -7,10 +7,10 @@ use std::time::UNIX_EPOCH;
 use dujiang_api::application::Application;
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
-use dujiang_api::config::variables::Invocation;
 use dujiang_api::datacenter::KubernetesSpec;
 use dujiang_api::net::cidr::Network;
 use dujiang_assignment::{PodQuota, Section};
+use dujiang_program::variables::Invocation;
 use dujiang_types::{HostId, PlatformId, Scope, Secret};
 use serde_json::{Value, json};
 

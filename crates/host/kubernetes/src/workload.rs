@@ -8,11 +8,10 @@ use dujiang_api::application::instances::{InstanceSet, InstanceTemplate};
 use dujiang_api::application::member_set::binding_variables;
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
-use dujiang_api::bindings::{CONFIG_FILE, POD_SETTINGS_DIR, Ports, SECRETS_FILE};
-use dujiang_api::config::variables::{
-    ExpansionError, Invocation, SettingValues, Variables, expand,
-};
+use dujiang_api::bindings::{CONFIG_FILE, POD_SETTINGS_DIR, SECRETS_FILE};
 use dujiang_api::protocol::report::Dependency;
+use dujiang_program::environment::Ports;
+use dujiang_program::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
 use dujiang_types::headers::ENV_SUPERVISED;
 use dujiang_types::{AppId, Secret};
 

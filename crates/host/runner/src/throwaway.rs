@@ -9,11 +9,9 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::process::RELEASE;
-use dujiang_api::config::variables::{
-    Invocation, SettingValues, Variables, expand, refers_to_setting,
-};
 use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_api::unit::migration::Migration;
+use dujiang_program::variables::{Invocation, SettingValues, Variables, expand, refers_to_setting};
 use dujiang_release::project::Project;
 use dujiang_service::files;
 
@@ -329,7 +327,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::config::variables::ExpansionError;
+    use dujiang_program::variables::ExpansionError;
 
     use super::*;
     use crate::log::Mask;

@@ -9,7 +9,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dujiang_api::bindings::{BUCKET_REGION, Ports};
+use dujiang_api::bindings::BUCKET_REGION;
+use dujiang_program::environment::Ports;
 use dujiang_service::sandbox::Sandbox;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::process::{Child, Command};

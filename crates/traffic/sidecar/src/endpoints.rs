@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_api::bindings::Ports;
+use dujiang_program::environment::Ports;
 use dujiang_service::sandbox::{DUMMY_ADDRESS, Network};
 use nix::unistd::geteuid;
 use tokio::task::JoinSet;

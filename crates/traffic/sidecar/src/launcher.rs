@@ -5,8 +5,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use dujiang_api::config::variables::{Invocation, Variables};
 use dujiang_launcher::{CommandKind, Order, Outcome, SOCKET, Start};
+use dujiang_program::variables::{Invocation, Variables};
 use serde_json::{Value, json};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines, Take,

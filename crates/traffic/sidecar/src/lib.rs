@@ -48,9 +48,10 @@ use std::time::Duration;
 
 use dujiang_api::application::instances::{InstanceTemplate, search_path};
 use dujiang_api::application::process::ProcessType;
-use dujiang_api::bindings::{POD_SETTINGS_DIR, Ports};
-use dujiang_api::config::variables::Invocation;
+use dujiang_api::bindings::POD_SETTINGS_DIR;
 use dujiang_pki::{Identity, TlsListener};
+use dujiang_program::environment::Ports;
+use dujiang_program::variables::Invocation;
 use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;
 use futures_util::future::select;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::member_set::binding_variables;
-use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
-use dujiang_api::config::variables::{Invocation, SettingValues, Variables, expand};
+use dujiang_api::bindings::{CONFIG_FILE, SECRETS_FILE};
+use dujiang_program::environment::Ports;
+use dujiang_program::variables::{Invocation, SettingValues, Variables, expand};
 use dujiang_service::process::OutputRelay;
 use dujiang_service::{files, proc, sandbox};
 use dujiang_types::scope::name_of;

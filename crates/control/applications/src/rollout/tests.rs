@@ -4,8 +4,8 @@ use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::CanaryTraffic;
 use dujiang_api::application::member_set::{MemberHealth, MemberReport};
-use dujiang_api::application::rollout::RolloutSpec;
 use dujiang_api::protocol::report::Dependency;
+use dujiang_release::rollout::RolloutSpec;
 use jiff::SignedDuration;
 use serde_json::json;
 

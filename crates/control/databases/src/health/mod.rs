@@ -9,11 +9,11 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_api::resource::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::router::Routes;
+use dujiang_control_core::selector::Selector;
 use dujiang_control_core::visibility::Visibility;
 use dujiang_database::command::Command;
 use dujiang_database::health::{

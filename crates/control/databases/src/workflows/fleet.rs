@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::resource::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::approval::{self, Requirement};
@@ -17,6 +16,7 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Workflow, child_operation, recorded,
 };
+use dujiang_control_core::selector::Selector;
 use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };

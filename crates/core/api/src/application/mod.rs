@@ -6,7 +6,6 @@ pub mod instances;
 pub mod member_set;
 pub mod process;
 pub mod relay;
-pub mod rollout;
 pub mod route;
 pub mod singleton;
 pub mod workload;

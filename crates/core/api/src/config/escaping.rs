@@ -86,7 +86,7 @@ fn is_plain(value: &str) -> bool {
 
 /// Percent-encodes a value that stands between `before` and `after` as the password of a URL. Any other value is
 /// unchanged, and so is a password that is valid in the URL as it is, because its owner may have encoded it.
-pub(crate) fn for_url<'a>(before: &str, value: &'a str, after: &str) -> Cow<'a, str> {
+pub fn for_url<'a>(before: &str, value: &'a str, after: &str) -> Cow<'a, str> {
     let follows_user = || {
         let user = before.strip_suffix(':').unwrap_or_default();
         user.trim_end_matches(|symbol: char| !"/:@ \n".contains(symbol))
@@ -118,7 +118,7 @@ pub(crate) fn for_url<'a>(before: &str, value: &'a str, after: &str) -> Cow<'a, 
 }
 
 /// Escapes a value for a string in double quotes, in a form that JSON and YAML share.
-pub(crate) fn in_double_quotes(value: &str) -> String {
+pub fn in_double_quotes(value: &str) -> String {
     let mut result = String::new();
     for symbol in value.chars() {
         if matches!(symbol, '"' | '\\') {

@@ -2,9 +2,6 @@
 
 pub mod documents;
 pub mod escaping;
-mod inline_code;
-mod shell_script;
-pub mod variables;
 
 use std::collections::BTreeMap;
 
@@ -222,4 +219,10 @@ impl Kind for SecretSpec {
     fn attributes(secret: &Object<Self>) -> AuthzAttributes {
         owner(secret).map(attributes_of).unwrap_or_default()
     }
+}
+
+/// Whether the text contains `$(secret.KEY)` or `$(config.KEY)`. Such a reference is allowed only in the value of an
+/// environment variable.
+pub fn refers_to_setting(text: &str) -> bool {
+    text.contains("$(secret.") || text.contains("$(config.")
 }

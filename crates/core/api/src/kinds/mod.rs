@@ -20,7 +20,6 @@ pub fn registry() -> Registry {
     registry.register::<crate::settings::SettingsSpec>();
     registry.register::<crate::datacenter::DataCenterSpec>();
     registry.register::<crate::host::HostSpec>();
-    registry.register::<crate::traffic::domain::DomainSpec>();
     registry.register::<crate::storage::object_store::ObjectStoreSpec>();
     registry.register::<crate::service::ServiceClassSpec>();
     registry.register::<crate::service::ServiceSpec>();
@@ -38,7 +37,6 @@ pub fn registry() -> Registry {
     registry.register::<crate::traffic::policy::TrafficPolicySpec>();
     registry.register::<crate::traffic::tls_certificate::TlsCertificateSpec>();
     registry.register::<crate::storage::cache::DurableCacheSpec>();
-    registry.register::<crate::application::rollout::RolloutSpec>();
     registry.register::<crate::deletion::TombstoneSpec>();
     registry.register::<crate::deletion::FinalBackupSpec>();
     registry.register::<crate::operation::OperationSpec>();

@@ -8,7 +8,7 @@ use crate::application::ApplicationSpec;
 use crate::application::features::next_tick;
 use crate::application::instances::INSTANCES_MAX;
 use crate::application::process::{ProcessSpec, RELEASE, START_TIMEOUT_S_MAX, TIMEOUT_S_MAX, WEB};
-use crate::config::variables::refers_to_setting;
+use crate::config::refers_to_setting;
 
 const PROCESSES_MAX: usize = 16;
 /// The longest grace period of a stopping process, in seconds. A rollout may wait for the instances of the last but one

@@ -5,7 +5,6 @@ pub mod diff;
 pub mod discovery;
 pub mod kind;
 pub mod registry;
-pub mod selector;
 pub mod unknown_fields;
 
 use std::borrow::Cow;

@@ -90,7 +90,7 @@ impl Resource<SubscriptionSpec, Empty> {
 }
 
 /// Whether `name` is a lowercase DNS name with at least two labels (RFC 1123, section 2.1).
-pub(crate) fn is_dns_name(name: &str) -> bool {
+pub fn is_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
         (1..=63).contains(&label.len())

@@ -5,7 +5,6 @@
 
 pub mod change_feed;
 pub mod import;
-pub mod initial;
 pub mod migration;
 pub mod ownership;
 pub mod readiness;

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod disk_backup;
+mod domain;
 mod frontend;
 mod invoice;
 mod machine;
@@ -14,6 +15,7 @@ mod storage;
 
 pub use catalog::*;
 pub use disk_backup::*;
+pub use domain::*;
 use dujiang_api::Registry;
 pub use frontend::*;
 pub use invoice::*;
@@ -34,6 +36,7 @@ pub fn registry() -> Registry {
 
 /// Registers the cloud's kinds. Each kind comes after the kinds to which it refers.
 pub fn register(registry: &mut Registry) {
+    registry.register::<DomainSpec>();
     registry.register::<FlavorSpec>();
     registry.register::<ImageSpec>();
     registry.register::<ZoneSpec>();

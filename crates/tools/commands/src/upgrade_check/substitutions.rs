@@ -7,7 +7,7 @@ use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::config::ConfigSpec;
 use dujiang_api::config::documents::{extraction_tag, references};
-use dujiang_api::config::variables::{ExpansionError, SettingValues, Variables, expand};
+use dujiang_program::variables::{ExpansionError, SettingValues, Variables, expand};
 use dujiang_types::validation::join;
 use serde::Deserialize as _;
 

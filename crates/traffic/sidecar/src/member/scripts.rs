@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::config::variables::Variables;
+use dujiang_program::variables::Variables;
 use dujiang_service::sandbox::Sandbox;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, ChildStderr, Command};

@@ -12,9 +12,9 @@ use dujiang_api::application::member_set::{
     CLUSTER_DIR, CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberSetSpec, MemberSetStatus,
 };
 use dujiang_api::bindings::{CONFIG_FILE, SECRETS_FILE};
-use dujiang_api::config::variables::Variables;
 use dujiang_members::{Heartbeat, MemberClient, MemberId};
 use dujiang_pki::ApplicationKey;
+use dujiang_program::variables::Variables;
 use dujiang_service::files;
 use dujiang_service::sandbox::{Mount, Network};
 use dujiang_types::Secret;

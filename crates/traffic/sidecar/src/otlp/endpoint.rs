@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::bindings::OTLP_PORT;
-use dujiang_api::config::variables::Variables;
+use dujiang_program::variables::Variables;
 use dujiang_service::http::{Limits, Server};
 use dujiang_service::metrics::MetricFamily;
 use dujiang_service::process::LimitedLog;

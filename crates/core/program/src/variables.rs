@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::application::instances::InstanceTemplate;
-use crate::config::escaping::{for_url, in_double_quotes};
-use crate::config::inline_code::ends_in_code;
-use crate::config::shell_script::{QuoteTracker, evaluates_text, is_plain_word, script_index};
+use crate::inline_code::ends_in_code;
+use crate::shell_script::{QuoteTracker, evaluates_text, is_plain_word, script_index};
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::config::escaping::{for_url, in_double_quotes};
 
 /// The limit on the total size of the values that an expansion inserts. A short template could otherwise repeat a long
 /// value until the agent runs out of memory.
@@ -182,12 +182,6 @@ fn spend(budget: &mut usize, inserted: &str) -> Result<(), ExpansionError> {
         .checked_sub(inserted.len())
         .ok_or(ExpansionError::TooLarge)?;
     Ok(())
-}
-
-/// Whether the text contains `$(secret.KEY)` or `$(config.KEY)`. Such a reference is allowed only in the value of an
-/// environment variable.
-pub fn refers_to_setting(text: &str) -> bool {
-    text.contains("$(secret.") || text.contains("$(config.")
 }
 
 /// The result of looking up the name in a `$(NAME)` reference: its value, or `None` if the name is unknown and the

@@ -5,7 +5,7 @@
 //! "${DUJIANG_VALUE_0}"`, and the value travels in the environment. If [`QuoteTracker`] misjudges a script, the program
 //! gets a wrong argument, but the value still does not run.
 
-use crate::config::inline_code::{ends_in_code, runs_input};
+use crate::inline_code::{ends_in_code, runs_input};
 
 const SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];
 /// Commands that parse their arguments as shell code or as arithmetic.

@@ -5,9 +5,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::resource::Empty;
-use crate::traffic::publication::is_dns_name;
-use crate::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_api::resource::Empty;
+use dujiang_api::traffic::publication::is_dns_name;
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
 
 /// The domain whose names resolve to the client's own machine (RFC 6761, section 6.3). An application that serves such
 /// a name cannot take requests away from another application.

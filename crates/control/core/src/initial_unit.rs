@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use dujiang_types::{AppId, SlotRange};
 
-use crate::application::Application;
-use crate::unit::{BUFFERS_MB_DEFAULT, FailoverPolicy, FailureDomain, UnitSpec};
+use dujiang_api::application::Application;
+use dujiang_api::unit::{BUFFERS_MB_DEFAULT, FailoverPolicy, FailureDomain, UnitSpec};
 
 /// The spec of an application's first unit, with all slots and a replica in each of the application's data centers.
 /// `None` if the application asks for no database, or has no data center.

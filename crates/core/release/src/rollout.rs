@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::application::ApplicationSpec;
-use crate::application::canary::CanaryTraffic;
-use crate::application::instances::InstanceTemplate;
-use crate::resource::Empty;
-use crate::{AccessClass, Kind, Object, Reference};
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::canary::CanaryTraffic;
+use dujiang_api::application::instances::InstanceTemplate;
+use dujiang_api::resource::Empty;
+use dujiang_api::{AccessClass, Kind, Object, Reference};
 
 /// A `Rollout` resource, through which a release's workflow asks for a canary of an application.
 pub type Rollout = Object<RolloutSpec>;
