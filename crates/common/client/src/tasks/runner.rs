@@ -29,7 +29,7 @@ pub type TaskError = Box<dyn std::error::Error + Send + Sync>;
 /// Does the actual work of a host: runs the assigned tasks, and describes the host's databases and storage.
 pub trait Executor: Send + Sync {
     /// Runs a task to its end. The future is not aborted when the control plane withdraws the task; a long task can
-    /// check [`TaskHandle::is_assigned`].
+    /// check [`TaskHandle::is_assigned`], or wait for [`TaskHandle::withdrawn`].
     fn execute<'a>(
         &'a self,
         work: &'a Work,
@@ -68,6 +68,17 @@ impl TaskHandle {
     /// Whether the task is still assigned to this host. Becomes false once the control plane has withdrawn the task.
     pub fn is_assigned(&self) -> bool {
         self.states.borrow().contains_key(&self.id)
+    }
+
+    /// Returns once the task is not assigned to this host.
+    pub async fn withdrawn(&self) {
+        // The handle keeps the channel open, so the wait cannot fail.
+        let mut states = self.states.subscribe();
+        drop(
+            states
+                .wait_for(|states| !states.contains_key(&self.id))
+                .await,
+        );
     }
 
     /// Reports that the task is running, and how far it is.
@@ -181,14 +192,7 @@ async fn run(executor: Arc<dyn Executor>, work: Arc<Work>, task: TaskHandle, fil
         _ => execute(&*executor, &work, &task, &file).await,
     };
     task.set(outcome);
-
-    // The handle keeps the channel open.
-    let mut states = task.states.subscribe();
-    drop(
-        states
-            .wait_for(|states| !states.contains_key(&task.id))
-            .await,
-    );
+    task.withdrawn().await;
 
     if let Err(error) = files::if_exists(tokio::fs::remove_file(&file).await) {
         tracing::warn!(task = task.id, %error, "cannot remove the outcome of a task");
