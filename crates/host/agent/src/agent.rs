@@ -21,29 +21,35 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::cache::{self, ResourceCache};
-use crate::discovery::Discovery;
+use crate::assignment::{self, ResourceCache, cache_file};
+use crate::control_plane::discovery::Discovery;
+use crate::drill::{faults, outages};
 use crate::error::AgentError;
-use crate::instances::Instances;
-use crate::keyring::KeyringFile;
-use crate::member::Member;
+use crate::etcd_member::Member;
+use crate::host::{disk_reserve, stats};
+use crate::instances::cache::driver::CacheContext;
+use crate::instances::commands;
+use crate::instances::reconciler::Instances;
+use crate::instances::releases::Releases;
+use crate::instances::resync::Resync;
+use crate::keys::host_key::Renewer;
+use crate::keys::jwks;
+use crate::keys::keyring::KeyringFile;
 use crate::options::{Options, mtls_client};
-use crate::reporter::Reporter;
-use crate::resync::Resync;
-use crate::runtime::{DriverContext, Releases};
+use crate::replica::driver::{self, ReplicaContext};
+use crate::report::reporter::Reporter;
+use crate::report::trust;
+use crate::server::{application_files, endpoints};
 use crate::shared::Shared;
-use crate::task::{self, TaskContext};
-use crate::{
-    cache_file, commands, encryption, executor, faults, host_key, host_stats, jwks, outages, purge,
-    reserve, server, trust,
-};
+use crate::tasks::executor;
+use crate::{encryption, purge};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
-/// How often tasks are reconciled and instances reported while no resource changes.
+/// How often replicas are reconciled and instances reported while no resource changes.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the agent checks for an ended replica task during an exchange. The interval is short, because gateways
-/// hold requests until the task is replaced.
+/// How often the agent checks for an ended replica driver during an exchange. The interval is short, because gateways
+/// hold requests until the driver is replaced.
 const EXCHANGE_POLL: Duration = Duration::from_millis(5);
 /// How often the agent checks that its host has not been removed.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
@@ -62,7 +68,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     // The reserve comes first, because an agent that starts on a full disk cannot write anything.
     let mut background = JoinSet::new();
     let (disk_state, is_disk_full) = watch::channel(false);
-    background.spawn(reserve::run(options.dir(), disk_state));
+    background.spawn(disk_reserve::run(options.dir(), disk_state));
     tokio::select! {
         () = faults::complete_power_failure(&options, &shared.control) => {}
         () = &mut shutdown => return Ok(()),
@@ -73,7 +79,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let member = Member::start(&options, &shared.member, &resources)?;
     let (renewed, renewals) = watch::channel(0);
     let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
-    background.spawn(cache::sync(
+    background.spawn(assignment::sync(
         shared.control.clone(),
         options.host.clone(),
         cache,
@@ -112,7 +118,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let reporter = Reporter::new(shared.clone(), resources.clone());
     let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
     let (stop, stopping) = watch::channel(false);
-    let context = TaskContext {
+    let context = ReplicaContext {
         resources: resources.clone(),
         report_now,
         stopping,
@@ -120,8 +126,13 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     };
     let releases = Releases::new(shared.control.clone(), options.host.clone());
     let downloads = releases.completed.clone();
-    let drivers = DriverContext::new(&shared, &context);
-    let instances = Instances::new(options, probe_client, keys, releases, drivers);
+    let caches = CacheContext {
+        caches: Arc::clone(&shared.caches),
+        leader_seen_ms: Arc::clone(&shared.leader_seen_ms),
+        resources: resources.clone(),
+        report_now: Arc::clone(&context.report_now),
+    };
+    let instances = Instances::new(options, probe_client, keys, releases, caches);
     let control = shared.control.clone();
     let mut agent = Agent {
         shared,
@@ -133,7 +144,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         installation,
         alternatives,
         instances,
-        tasks: BTreeMap::new(),
+        drivers: BTreeMap::new(),
         serving: None,
         serving_files: JoinSet::new(),
     };
@@ -160,8 +171,15 @@ fn spawn_maintenance(
 ) {
     let options = &shared.options;
 
-    background.spawn(Discovery::new(shared).run(resources.clone()));
-    background.spawn(host_key::run(shared.clone(), resources.clone()));
+    background.spawn(Discovery::new(options, shared.control.clone()).run(resources.clone()));
+    let renewer = Renewer {
+        options: options.clone(),
+        control: shared.control.clone(),
+        certificates: Arc::clone(&shared.certificates),
+        loaded_keys: Arc::clone(&shared.loaded_keys),
+        leader_seen_ms: Arc::clone(&shared.leader_seen_ms),
+    };
+    background.spawn(renewer.run(resources.clone()));
     background.spawn(trust::observe(shared.clone(), resources.clone()));
     background.spawn(purge::run(shared.clone(), resources.clone()));
     background.spawn(encryption::follow_recovery_keys(
@@ -217,14 +235,14 @@ struct Agent {
     renewals: watch::Receiver<u64>,
     /// Wakes the agent's main loop when a release has been downloaded and unpacked, so that its instances can start.
     downloads: Arc<Notify>,
-    context: TaskContext,
+    context: ReplicaContext,
     keyring: KeyringFile,
     installation: Installation,
-    /// The installed PostgreSQL versions. The list is read at startup, and again when a replica's task ends or a unit
+    /// The installed PostgreSQL versions. The list is read at startup, and again when a replica's driver ends or a unit
     /// needs a version that is not listed.
     alternatives: BTreeMap<String, Installation>,
     instances: Instances,
-    tasks: BTreeMap<UnitId, JoinHandle<()>>,
+    drivers: BTreeMap<UnitId, JoinHandle<()>>,
     serving: Option<JoinHandle<()>>,
     /// The server of application files, which stops when the agent is dropped.
     serving_files: JoinSet<()>,
@@ -240,8 +258,8 @@ impl Agent {
 
         let mut resync = Resync::new(Instant::now());
         loop {
-            let stats = host_stats::read(&self.shared.options.data);
-            *lock(&self.shared.host_stats) = stats;
+            let stats = stats::read(&self.shared.options.data);
+            *lock(&self.shared.observed.host_stats) = stats;
 
             // A change that arrives now stays unseen, so that it counts as an event below.
             let resources = self.resources.borrow().clone();
@@ -252,10 +270,10 @@ impl Agent {
                     .ensure(&self.shared.control, &resources, &name)
                     .await;
                 self.begin_outages(&resources).await;
-                self.reconcile_tasks(&resources).await;
+                self.reconcile_replicas(&resources).await;
                 if resync.try_start(Instant::now()) {
-                    let gap = host_stats::disk_weights_gap(&self.shared.options, &resources);
-                    *lock(&self.shared.disk_weights_not_enforced) = gap;
+                    let gap = stats::disk_weights_gap(&self.shared.options, &resources);
+                    *lock(&self.shared.observed.disk_weights_not_enforced) = gap;
                     let outages = self.shared.outages.environments();
                     self.instances
                         .apply(&resources, self.keyring.get(), &outages)
@@ -275,10 +293,10 @@ impl Agent {
                 self.shared.loaded_keys.set(name, stamp);
             }
             *lock(&self.shared.commands) = self.instances.commands();
-            *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
+            *lock(&self.shared.observed.storage) = self.instances.storage.report().map(Arc::new);
 
             let is_event = tokio::select! {
-                () = Self::task_ended(&self.tasks), if is_exchanging(&resources) => true,
+                () = Self::driver_ended(&self.drivers), if is_exchanging(&resources) => true,
                 changed = timeout(RECONCILE_INTERVAL, self.resources.changed()) => {
                     if let Ok(Err(_)) = changed {
                         return;
@@ -297,7 +315,7 @@ impl Agent {
 
     fn serve(&mut self, host: &HostSpec) {
         if self.serving_files.is_empty() {
-            self.serving_files.spawn(crate::application_files::serve(
+            self.serving_files.spawn(application_files::serve(
                 self.shared.clone(),
                 self.resources.clone(),
                 host.address,
@@ -305,7 +323,7 @@ impl Agent {
         }
 
         self.serving.get_or_insert_with(|| {
-            lease_thread::handle().spawn(server::serve(
+            lease_thread::handle().spawn(endpoints::serve(
                 self.shared.clone(),
                 self.resources.clone(),
                 host.agent_address(),
@@ -342,8 +360,8 @@ impl Agent {
         }
     }
 
-    /// Spawns a task for each unit with a local replica, and removes finished tasks.
-    async fn reconcile_tasks(&mut self, resources: &ResourceCache) {
+    /// Starts a driver for each unit with a local replica, and removes the drivers that have ended.
+    async fn reconcile_replicas(&mut self, resources: &ResourceCache) {
         // Replicas cannot start or connect before the database certificate is issued.
         if !self
             .shared
@@ -356,14 +374,14 @@ impl Agent {
 
         let host = &self.shared.options.host;
         let lacks_version = |(name, unit): (&UnitId, &Arc<Unit>)| {
-            !self.tasks.contains_key(name)
+            !self.drivers.contains_key(name)
                 && unit
                     .version()
                     .is_some_and(|version| !self.alternatives.contains_key(version))
         };
 
         // The search runs every installed server, which would prolong an exchange.
-        if self.tasks.values().any(JoinHandle::is_finished) && !is_exchanging(resources)
+        if self.drivers.values().any(JoinHandle::is_finished) && !is_exchanging(resources)
             || resources.units_on(host).any(lacks_version)
         {
             self.alternatives = self.installation.alternatives().await;
@@ -371,7 +389,7 @@ impl Agent {
 
         // The lease thread needs this lock, so it is never held while a replica's files are read.
         let handles = &self.shared.handles;
-        self.tasks.retain(|unit, task| {
+        self.drivers.retain(|unit, task| {
             if task.is_finished() {
                 lock(handles).remove(unit);
             }
@@ -381,19 +399,19 @@ impl Agent {
         let outages = self.shared.outages.environments();
         let idle: Vec<(UnitId, Arc<Unit>)> = resources
             .units_on(host)
-            .filter(|(name, _)| !self.tasks.contains_key(*name))
+            .filter(|(name, _)| !self.drivers.contains_key(*name))
             .filter(|(_, unit)| !outages.contains(unit.scope()))
             .map(|(name, unit)| (name.clone(), Arc::clone(unit)))
             .collect();
         for (name, unit) in idle {
-            Box::pin(self.start_task(resources, &name, &unit)).await;
+            Box::pin(self.start_driver(resources, &name, &unit)).await;
         }
     }
 
-    /// Starts the background task that manages a unit's local replica. After a major upgrade's cutover, first installs
+    /// Starts the driver of a unit's local replica. After a major upgrade's cutover, first installs
     /// the exchanged database. Does nothing while the passwords are missing, or while the other replica of that
     /// exchange must still stop; the caller tries again later.
-    async fn start_task(&mut self, resources: &ResourceCache, name: &UnitId, unit: &Unit) {
+    async fn start_driver(&mut self, resources: &ResourceCache, name: &UnitId, unit: &Unit) {
         let dc = self.shared.options.dc.clone();
         let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
         let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, &dc)) else {
@@ -417,7 +435,7 @@ impl Agent {
         if let Some(pending) = pending
             && installed.is_ok()
         {
-            if self.tasks.contains_key(&pending.peer)
+            if self.drivers.contains_key(&pending.peer)
                 && exchange::needs_swap(&settings.dir, pending)
             {
                 return;
@@ -438,7 +456,7 @@ impl Agent {
             })
             .map(|installation| settings.installation = installation)
             .err();
-        let (handle, task) = task::spawn(settings, failure, self.context.clone());
+        let (handle, task) = driver::spawn(settings, failure, self.context.clone());
 
         // Any promise of this home went to a primary before the exchange, whose fence is closed.
         if pending.is_some() && status.is_exchanging() && status.home == dc {
@@ -446,14 +464,14 @@ impl Agent {
         }
 
         lock(&self.shared.handles).insert(name.clone(), handle);
-        self.tasks.insert(name.clone(), task);
+        self.drivers.insert(name.clone(), task);
     }
 
-    /// Returns when a replica's task has ended.
-    async fn task_ended(tasks: &BTreeMap<UnitId, JoinHandle<()>>) {
+    /// Returns when a replica's driver has ended.
+    async fn driver_ended(drivers: &BTreeMap<UnitId, JoinHandle<()>>) {
         loop {
             sleep(EXCHANGE_POLL).await;
-            if tasks.values().any(JoinHandle::is_finished) {
+            if drivers.values().any(JoinHandle::is_finished) {
                 return;
             }
         }
@@ -476,7 +494,7 @@ impl Agent {
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),
-            member: task::member_name(&self.shared.options.host),
+            member: driver::member_name(&self.shared.options.host),
             address,
             listen: ListenMode::Network,
             dir: self.shared.options.dir().join("units").join(name.as_str()),
@@ -523,7 +541,7 @@ impl Agent {
         self.shared.set_instances(BTreeMap::new());
         stop.send_replace(true);
 
-        let tasks = std::mem::take(&mut self.tasks).into_values();
+        let tasks = std::mem::take(&mut self.drivers).into_values();
         if timeout(SHUTDOWN_TIMEOUT, futures_util::future::join_all(tasks))
             .await
             .is_err()

@@ -19,7 +19,7 @@ use dujiang_types::DcId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::cache::ResourceCache;
+use crate::assignment::ResourceCache;
 use crate::options::Options;
 use crate::shared::Shared;
 

@@ -14,8 +14,8 @@ use dujiang_types::UnitId;
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::cache::ResourceCache;
-use crate::handle::ReplicaHandle;
+use crate::assignment::ResourceCache;
+use crate::replica::handle::ReplicaHandle;
 
 /// Name, help text and value of a per-unit gauge. An unknown value is not exported.
 type UnitGauge = (

@@ -21,7 +21,7 @@ use dujiang_types::{AppId, UnitId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::cache::ResourceCache;
+use crate::assignment::ResourceCache;
 use crate::encryption;
 use crate::shared::Shared;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
         let erased = spawn_blocking(move || {
             let tombstones = &current.platform.purged_units;
             erase(&root, tombstones, &in_use)
-                .map(|kept| *lock(&reporter.unassigned_units) = kept)
+                .map(|kept| *lock(&reporter.observed.unassigned_units) = kept)
                 .and(erase_by_uid(&caches, tombstones, DurableCacheSpec::key))
                 .and(erase_by_uid(&members, tombstones, member_set::volumes_dir))
                 .and(encryption::finish_erasures(&dir))

@@ -10,7 +10,7 @@ use dujiang_unit::safety::required_disk_bytes;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use uuid::Uuid;
 
-use crate::host_stats;
+use crate::host::stats;
 
 pub(super) const SPACE: Check = Check("disk-space");
 pub(super) const LATENCY: Check = Check("disk-latency");
@@ -35,7 +35,7 @@ pub(super) fn nearest_existing(dir: &Path) -> &Path {
 
 /// Checks that the file system of `dir` has as much free space as a move requires of its target host.
 pub(super) fn check_space(dir: &Path) -> Finding {
-    let Some(stats) = host_stats::read(dir) else {
+    let Some(stats) = stats::read(dir) else {
         let cause = format!("cannot read the size of {}", dir.display());
         return SPACE.not_examined(cause, "check its mount and its permissions");
     };

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{disk, ports, protection, system};
-use crate::cache::ResourceCache;
+use crate::assignment::ResourceCache;
 use crate::shared::Shared;
 
 const CERTIFICATES: Check = Check("certificates");

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::disk::save_recovery_copy;
-use crate::cache::{ResourceCache, wait_for_change};
+use crate::assignment::{ResourceCache, wait_for_change};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -19,7 +19,7 @@ pub(crate) async fn follow_recovery_keys(
     let mut saved = Vec::new();
     loop {
         let wanted = resources.borrow_and_update().platform.recovery_keys.clone();
-        // A control server of the previous version announces no key.
+        // The list is empty until an assignment has announced a key.
         if wanted != saved && !wanted.is_empty() {
             let data = data.clone();
             match spawn_blocking(move || save_recovery_copy(&data, &wanted).map(|()| wanted)).await

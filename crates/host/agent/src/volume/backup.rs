@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_api::storage::replicated_volume::MARKER_FILE;
@@ -12,7 +11,6 @@ use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::sleep;
 
 use super::bucket::{BLOCK_BYTES, CONCURRENCY, VolumeBucket, block_name};
 use super::objects;
@@ -21,8 +19,6 @@ use super::snapshot::Snapshot;
 use crate::options::Options;
 use dujiang_client::tasks::{TaskError, TaskHandle};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
 /// Runs the task of a volume or a bucket, until the task is done or withdrawn.
 pub(crate) async fn run_task(
     options: &Options,
@@ -30,15 +26,9 @@ pub(crate) async fn run_task(
     request: &VolumeTask,
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
-    let withdrawn = async {
-        while task.is_assigned() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-
     tokio::select! {
         result = Box::pin(execute(options, store.as_deref(), request)) => Ok(json!(result?)),
-        () = withdrawn => Err("the task was withdrawn".into()),
+        () = task.withdrawn() => Err("the task was withdrawn".into()),
     }
 }
 

@@ -15,10 +15,11 @@ use std::time::Duration;
 use dujiang_api::storage::object_store::ports;
 use dujiang_assignment::{StorageAssignment, VolumeState, bucket_name};
 use dujiang_pki::StorageKey;
+use dujiang_service::retry::Retry;
 use dujiang_types::HostId;
 use dujiang_types::error::chain;
+use futures_util::TryFutureExt as _;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
-use tokio::time::{Instant, sleep};
 
 pub(super) const BLOCK_BYTES: usize = 64 << 10;
 pub(super) const SNAPSHOT_REQUEST: &str = "snapshots/request";
@@ -154,17 +155,18 @@ impl VolumeBucket {
 async fn retry<T, F: Future<Output = reqwest::Result<T>>>(
     attempt: impl Fn() -> F,
 ) -> io::Result<T> {
-    let started = Instant::now();
-    loop {
-        let error = match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) => chain(&error.without_url()),
-        };
-        if started.elapsed() >= RETRY_FOR {
-            return Err(io::Error::other(format!("the object store fails: {error}")));
-        }
+    let warn = |error: &reqwest::Error| {
+        tracing::warn!(
+            error = chain(error),
+            "repeating a request to the object store"
+        );
+        true
+    };
 
-        tracing::warn!(error, "repeating a request to the object store");
-        sleep(RETRY_DELAY).await;
-    }
+    let attempt = || attempt().map_err(reqwest::Error::without_url);
+    let result = Retry::every(RETRY_DELAY)
+        .within(RETRY_FOR)
+        .run(attempt, warn)
+        .await;
+    result.map_err(|error| io::Error::other(format!("the object store fails: {}", chain(&error))))
 }

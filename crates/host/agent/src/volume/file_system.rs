@@ -10,7 +10,7 @@ use dujiang_service::watchdog;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-use crate::state_dir::StateDir;
+use crate::singleton::state_dir::StateDir;
 
 /// The Unix socket of the NBD server, within the application's state directory.
 pub(super) const SOCKET_FILE: &str = "nbd.sock";

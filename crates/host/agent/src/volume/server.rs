@@ -21,7 +21,7 @@ use super::bucket::{SNAPSHOT_REQUEST, VolumeBucket};
 use super::file_system::{FileSystem, SOCKET_FILE};
 use super::image::Image;
 use super::nbd;
-use crate::state_dir::StateDir;
+use crate::singleton::state_dir::StateDir;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a probe may wait for the object store before the volume is reported as not ready.

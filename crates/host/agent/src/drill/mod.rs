@@ -1,0 +1,4 @@
+//! The faults that drills inject on this host.
+
+pub(crate) mod faults;
+pub(crate) mod outages;

@@ -1,0 +1,4 @@
+//! The leases that let only one host run an application's singletons and mount its volume.
+
+pub(crate) mod leases;
+pub(crate) mod state_dir;

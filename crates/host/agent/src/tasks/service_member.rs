@@ -1,0 +1,244 @@
+//! Runs the tasks that connect a member's data scripts, or a durable cache, to a restic repository, or to a user's dump.
+
+use std::io;
+use std::path::PathBuf;
+
+use dujiang_api::application::member_set::DataScript;
+use dujiang_api::storage::bucket::FileBackup;
+use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
+use dujiang_client::tasks::{TaskError, TaskHandle};
+use dujiang_members::{NotUtf8, Purpose, Request, Server, Tunnel, run_script};
+use dujiang_pki::{AllowedPeers, Connector, Role};
+use dujiang_service::lock;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, empty};
+use tokio::process::ChildStdin;
+use tokio::sync::oneshot;
+
+use super::dumps::{self, Spool};
+use crate::instances::cache::backup::CacheAccess;
+use crate::shared::Shared;
+use crate::volume::Restic;
+
+/// The name of the only file in a service's restic snapshot.
+const BACKUP_FILE: &str = "backup";
+/// The line before a dump that has been converted to UTF-8, for the `import` script.
+const DECODED_LINE: &str = "DECODED\n";
+
+/// Runs a member's task, until the task is done or withdrawn.
+pub(crate) async fn run(
+    shared: &Shared,
+    request: &MemberTask,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let member = LocalMember { shared, request };
+
+    tokio::select! {
+        result = Box::pin(member.execute(task)) => Ok(json!(result?)),
+        () = task.withdrawn() => Err("the task was withdrawn".into()),
+    }
+}
+
+struct LocalMember<'a> {
+    shared: &'a Shared,
+    request: &'a MemberTask,
+}
+
+impl LocalMember<'_> {
+    async fn execute(&self, task: &TaskHandle) -> Result<MemberOutcome, TaskError> {
+        let summary = match &self.request.action {
+            MemberAction::BackUp => return Ok(Box::pin(self.back_up()).await?),
+            MemberAction::Verify(backup) => self.read_backup(DataScript::Verify, backup).await?,
+            MemberAction::Restore(backup) => self.read_backup(DataScript::Restore, backup).await?,
+            MemberAction::Forget(backups) => {
+                for backup in backups {
+                    self.restic(backup.key_version)
+                        .await?
+                        .forget(&backup.id)
+                        .await?;
+                }
+                String::new()
+            }
+            MemberAction::Import { sha256, .. } => {
+                let parent = self.shared.options.member_volumes_dir(&self.request.uid);
+                crate::encryption::prepare(&self.shared.options.data, &parent)?;
+                let spool = dumps::receive(self.shared, &parent, sha256, task).await?;
+                Box::pin(self.import(&spool)).await?
+            }
+        };
+
+        Ok(MemberOutcome {
+            backup: None,
+            summary,
+        })
+    }
+
+    async fn restic(&self, key_version: u32) -> io::Result<Restic> {
+        let request = self.request;
+        let repository = request
+            .repository
+            .as_ref()
+            .ok_or(io::ErrorKind::InvalidInput)?;
+        let mut restic = Restic::open(
+            repository,
+            request.backup_uid(),
+            &request.passwords,
+            key_version,
+        )
+        .await?;
+        restic.file = BACKUP_FILE;
+        Ok(restic)
+    }
+
+    /// Passes a dump to the `import` script as it is, because a dump can have binary values. If the script finds that the
+    /// dump is not in an encoding that the dump declares, and the whole file is text, passes the decoded text.
+    async fn import(&self, spool: &Spool) -> io::Result<String> {
+        let run = |path: PathBuf| async move {
+            let dump = tokio::fs::File::open(path).await?;
+            self.feed(DataScript::Import, dump, async { Ok(()) }).await
+        };
+
+        match Box::pin(run(spool.file())).await {
+            Err(error) if matches!(error.get_ref(), Some(inner) if inner.is::<NotUtf8>()) => {
+                match spool.decode(DECODED_LINE).await? {
+                    Some(decoded) => Box::pin(run(decoded)).await,
+                    None => Err(error),
+                }
+            }
+            result => result,
+        }
+    }
+
+    /// The durable cache that the task is about; `None` if the task is about a member.
+    fn cache(&self) -> io::Result<Option<CacheAccess>> {
+        if !self.request.is_cache {
+            return Ok(None);
+        }
+
+        let access = lock(&self.shared.caches.access)
+            .get(&self.request.application)
+            .cloned();
+        access.map(Some).ok_or_else(|| {
+            io::Error::other("the cache has left this host; start the operation again")
+        })
+    }
+
+    /// Copies a new backup to `output`, and returns the backup's size in bytes.
+    async fn write_backup(&self, output: &mut ChildStdin) -> io::Result<u64> {
+        if let Some(cache) = self.cache()? {
+            return cache.back_up(output).await;
+        }
+
+        let tunnel = self.start(DataScript::Backup).await?;
+        run_script(tunnel, empty(), async { Ok(()) }, output).await
+    }
+
+    async fn start(&self, script: DataScript) -> io::Result<Tunnel> {
+        let members = AllowedPeers::roles(&[Role::Application]);
+        let connector =
+            Connector::new(&self.shared.options.identity, members).map_err(io::Error::other)?;
+        let request = Request {
+            volume: self.request.volume,
+            peer: None,
+            purpose: Purpose::Run(script),
+        };
+
+        let server = Server {
+            address: self.request.address,
+            uid: &self.request.uid,
+            host: Some(&self.shared.options.host),
+        };
+        server.open(&connector, request).await
+    }
+
+    /// Stores the output of the `backup` script, and keeps the snapshot only if the `verify` script can restore it.
+    async fn back_up(&self) -> io::Result<MemberOutcome> {
+        let key_version = self.request.passwords.active().number;
+        let restic = self.restic(key_version).await?;
+        restic.prepare().await?;
+
+        let time = Timestamp::now();
+        let mut bytes = 0;
+        let count = &mut bytes;
+        let id = restic
+            .back_up(|mut input| async move {
+                *count = Box::pin(self.write_backup(&mut input)).await?;
+                Ok(())
+            })
+            .await?;
+
+        let backup = FileBackup {
+            id,
+            time,
+            bytes,
+            replaced_at: None,
+            read_at: None,
+            key_version,
+        };
+        match self.read_backup(DataScript::Verify, &backup).await {
+            Ok(summary) => Ok(MemberOutcome {
+                backup: Some(backup),
+                summary,
+            }),
+            Err(error) => {
+                // The first error is the more useful one.
+                let _ = restic.forget(&backup.id).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Passes a backup to a script, which sees the end of its input only if restic has found no damage.
+    async fn read_backup(&self, script: DataScript, backup: &FileBackup) -> io::Result<String> {
+        let restic = self.restic(backup.key_version).await?;
+        let (output_sender, output) = oneshot::channel();
+        let (confirm, confirmed) = oneshot::channel();
+
+        let dump = async {
+            let pass_on = |output| async {
+                output_sender
+                    .send(output)
+                    .map_err(|_| io::ErrorKind::BrokenPipe.into())
+            };
+            restic.dump(&backup.id, pass_on).await?;
+            confirm
+                .send(())
+                .map_err(|()| io::ErrorKind::BrokenPipe.into())
+        };
+        let feed = async {
+            let output = output.await.map_err(io::Error::other)?;
+            self.feed(script, output, async {
+                confirmed.await.map_err(io::Error::other)
+            })
+            .await
+        };
+
+        // If restic fails, its message takes precedence over the missing confirmation.
+        let ((), summary) = tokio::try_join!(biased; dump, feed)?;
+        Ok(summary)
+    }
+
+    /// Runs a script on `input`, and returns the script's summary.
+    async fn feed(
+        &self,
+        script: DataScript,
+        input: impl AsyncRead + Unpin,
+        confirmed: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<String> {
+        if let Some(cache) = self.cache()? {
+            return Box::pin(cache.load(script, input, confirmed)).await;
+        }
+
+        // The sidecar shortens the output of every script except `backup`.
+        let mut summary = Vec::new();
+        run_script(self.start(script).await?, input, confirmed, &mut summary).await?;
+
+        let text = String::from_utf8_lossy(&summary);
+        Ok(text
+            .split(char::is_control)
+            .filter(|line| !line.is_empty())
+            .collect::<Vec<_>>()
+            .join("; "))
+    }
+}
