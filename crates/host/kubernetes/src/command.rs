@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::operation::command::CommandOutput;
+use dujiang_service::retry::Retry;
 use futures_util::AsyncReadExt as _;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -108,17 +109,14 @@ pub(crate) async fn remove_matching(cluster: &Cluster, selector: &str) -> Result
 /// Applies a Kubernetes object, and retries after a failure. Retries are needed because a new namespace admits Pods
 /// only once it has a service account and its quota has a status.
 async fn apply(cluster: &Cluster, object: &Value) -> Result<(), ClusterError> {
-    for _ in 1..FAILURES_MAX {
-        let Err(error) = cluster.apply(object).await else {
-            return Ok(());
-        };
-
+    let log = |error: &ClusterError| {
         let name = text(object, "/metadata/name");
         tracing::debug!(name, %error, "cannot create an object of a command");
-        sleep(POLL_INTERVAL).await;
-    }
+        true
+    };
 
-    cluster.apply(object).await
+    let retry = Retry::every(POLL_INTERVAL).attempts(FAILURES_MAX);
+    retry.run(|| cluster.apply(object), log).await
 }
 
 async fn observe(
@@ -126,15 +124,9 @@ async fn observe(
     namespace: &str,
     name: &str,
 ) -> Result<CommandState, ClusterError> {
-    let mut failures = 0;
-    loop {
-        match cluster.pod(namespace, name).await {
-            Ok(pod) => return Ok(pods::command_state(&pod)),
-            Err(error) if failures == FAILURES_MAX => return Err(error),
-            Err(_) => failures += 1,
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let retry = Retry::every(POLL_INTERVAL).attempts(FAILURES_MAX + 1);
+    let pod = retry.run(|| cluster.pod(namespace, name), |_| true).await?;
+    Ok(pods::command_state(&pod))
 }
 
 /// Passes the log of a one-off command's container to `write`, until the command exits. Fails if the log stream breaks,

@@ -106,20 +106,14 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
 /// Builds the sidecar's container from `image`.
 pub(crate) fn sidecar(workload: &Workload, image: &str) -> Value {
     let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
-    let mut command = [
+    let command = [
         &["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..],
         &flags,
         &[format!("--process-type={}", workload.process_type)],
     ]
     .concat();
 
-    // A sidecar image of version 0.1 has no port for each callee, and rejects this flag. The new Pod then fails to start
-    // and the old Pod keeps serving, instead of a new Pod that is ready but cannot call anything.
     let template = &workload.template;
-    if !template.services.is_empty() {
-        command.push("--service-ports".to_owned());
-    }
-
     let template = if workload.has_launcher() {
         InstanceTemplate {
             files: [].into(),

@@ -5,10 +5,10 @@
 //! exception is the status 400, with which Loki and OTLP reject the lines themselves, such as lines that are too old.
 
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 use dujiang_api::telemetry::EXPORT_TENANT_HEADER;
 use dujiang_service::lock;
+use dujiang_service::retry::Retry;
 use dujiang_types::HostId;
 use dujiang_types::error::chain;
 use jiff::Timestamp;
@@ -206,21 +206,21 @@ impl Receiver for Session<'_> {
     async fn send(&self, batch: &LogBatch) -> Result<i64, reqwest::Error> {
         let mut rest = batch.lines.as_slice();
         let mut bytes_max = REQUEST_BYTES;
-        let mut delay = Duration::ZERO;
+        let mut retry: Option<Retry> = None;
 
         while let Some(oldest) = rest.first() {
             self.set_oldest_unsent(Some(oldest.time));
             let (lines, bytes) = first_lines(rest, bytes_max);
             let Err(failure) = self.push(&batch.from, lines).await else {
                 rest = &rest[lines.len()..];
-                delay = Duration::ZERO;
+                retry = None;
                 continue;
             };
 
             // A first 429 usually means a rate limit. A repeated 429 can mean that the request exceeds the burst size.
             let is_too_large = failure.status() == Some(StatusCode::PAYLOAD_TOO_LARGE);
             if is_too_large
-                || failure.status() == Some(StatusCode::TOO_MANY_REQUESTS) && !delay.is_zero()
+                || failure.status() == Some(StatusCode::TOO_MANY_REQUESTS) && retry.is_some()
             {
                 bytes_max = bytes / 2;
             }
@@ -233,8 +233,8 @@ impl Receiver for Session<'_> {
                 to = self.name(),
                 "cannot export logs; retrying"
             );
-            delay = (delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-            tokio::time::sleep(delay).await;
+            let retry = retry.get_or_insert_with(|| Retry::doubling(BACKOFF_MIN, BACKOFF_MAX));
+            retry.pause().await;
         }
 
         if !batch.lines.is_empty() {

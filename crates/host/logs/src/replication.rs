@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use dujiang_types::error::chain;
 use dujiang_types::{DcId, HostId};
 use jiff::Timestamp;
@@ -138,7 +139,8 @@ impl Logs {
             to: after,
             lines: Vec::new(),
         });
-        let mut delay = BACKOFF_MIN;
+        let new_retry = || Retry::doubling(BACKOFF_MIN, BACKOFF_MAX);
+        let mut retry = new_retry();
 
         loop {
             // Subscribe before reading, so that no append is missed.
@@ -147,13 +149,12 @@ impl Logs {
                 match receiver.send(batch).await {
                     Ok(acked) => {
                         after = acked;
-                        delay = BACKOFF_MIN;
+                        retry = new_retry();
                         self.record_ack(receiver.name(), acked);
                     }
                     Err(error) => {
                         tracing::warn!(error = chain(&error), "cannot send logs; retrying");
-                        tokio::time::sleep(delay).await;
-                        delay = (delay * 2).min(BACKOFF_MAX);
+                        retry.pause().await;
                         continue;
                     }
                 }

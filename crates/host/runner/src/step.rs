@@ -5,8 +5,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -68,17 +69,17 @@ impl Drop for ProcessGroup {
 /// with status 0 within `timeout`. Any process left in the group is killed afterwards.
 pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), ProcessError> {
     let mut group = ProcessGroup::start(command, log)?;
-    let started = Instant::now();
+    let mut retry = Retry::every(POLL_INTERVAL).within(timeout);
     loop {
         match group.child.try_wait()? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(ProcessError::Failed { status }),
-            None if started.elapsed() > timeout => {
+            None if retry.pause_blocking() => {}
+            None => {
                 return Err(ProcessError::TimedOut {
                     seconds: timeout.as_secs(),
                 });
             }
-            None => thread::sleep(POLL_INTERVAL),
         }
     }
 }

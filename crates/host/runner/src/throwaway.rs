@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::process::RELEASE;
@@ -14,6 +14,7 @@ use dujiang_api::unit::migration::Migration;
 use dujiang_program::variables::{Invocation, SettingValues, Variables, expand, refers_to_setting};
 use dujiang_release::project::Project;
 use dujiang_service::files;
+use dujiang_service::retry::Retry;
 
 use crate::error::RunError;
 use crate::log::Log;
@@ -309,15 +310,14 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
     /// the server exits, or does not listen within 60 seconds.
     fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), RunError> {
         let mut group = ProcessGroup::start(self.command(program, args), self.log)?;
-        let started = Instant::now();
+        let mut retry = Retry::every(POLL_INTERVAL).within(START_TIMEOUT);
         while TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
-            if started.elapsed() > START_TIMEOUT || !matches!(group.child.try_wait(), Ok(None)) {
+            if !matches!(group.child.try_wait(), Ok(None)) || !retry.pause_blocking() {
                 return Err(RunError::NotListening {
                     program: program.to_owned(),
                     arguments: args.join(" "),
                 });
             }
-            std::thread::sleep(POLL_INTERVAL);
         }
 
         self.processes.push(group);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use dujiang_pki::{
     Acceptor, AllowedPeers, Bundle, Connector, Error, Peer, Role, anchor_without_applications,
 };
+use dujiang_service::retry;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, GeneralSubtree,
     IsCa, Issuer, KeyPair, NameConstraints, SubjectPublicKeyInfo,
@@ -59,7 +60,13 @@ pub(crate) fn relay(
     });
 
     Ok(async move {
-        let listener = bind(relay.addresses.alerts_peers).await;
+        // A port that is in use must not stop the rest of the collector.
+        let address = relay.addresses.alerts_peers;
+        let warn = |error: io::Error| {
+            tracing::warn!(%address, %error, "cannot listen for the Alertmanager cluster; retrying");
+        };
+        let listener = retry::forever(RECHECK_INTERVAL, || TcpListener::bind(address), warn).await;
+
         let mut connections = JoinSet::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -80,20 +87,6 @@ pub(crate) fn relay(
             });
         }
     })
-}
-
-/// Binds the cluster port, and retries until the port is free. After an upgrade from version 0.1, the previous
-/// Alertmanager can hold the port until this collector has replaced that process.
-async fn bind(address: SocketAddr) -> TcpListener {
-    loop {
-        match TcpListener::bind(address).await {
-            Ok(listener) => return listener,
-            Err(error) => {
-                tracing::warn!(%address, %error, "cannot listen for the Alertmanager cluster; retrying");
-            }
-        }
-        sleep(RECHECK_INTERVAL).await;
-    }
 }
 
 impl Relay {

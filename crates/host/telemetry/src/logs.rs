@@ -11,6 +11,7 @@ use dujiang_logs::{Exporter, Limits, Logs};
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_service::layout;
 use dujiang_service::metrics::MetricFamily;
+use dujiang_service::retry;
 use dujiang_types::error::chain;
 use jiff::Timestamp;
 use tokio::task::JoinSet;
@@ -157,13 +158,12 @@ impl LogPipeline {
 
 /// Runs an export until cancelled. Waits for a CA file that has not reached this host yet.
 async fn export(exporter: Exporter, options: Options, ca_file: Option<String>) {
-    let client = loop {
-        match external_client(&options, ca_file.as_deref(), None) {
-            Ok(client) => break client,
-            Err(reason) => tracing::error!(%reason, "cannot start an exporter; retrying"),
-        }
-        tokio::time::sleep(EXPORT_RETRY_DELAY).await;
-    };
+    let client = retry::forever(
+        EXPORT_RETRY_DELAY,
+        || std::future::ready(external_client(&options, ca_file.as_deref(), None)),
+        |reason| tracing::error!(%reason, "cannot start an exporter; retrying"),
+    )
+    .await;
 
     exporter.run(options.host(), client).await;
 }

@@ -168,9 +168,8 @@ impl Takeover {
         primary: &Host,
         statuses: &BTreeMap<SocketAddr, StatusCode>,
     ) -> bool {
-        // Version 0.1 lacks the endpoint, and its primary collector always collects.
         let status = statuses.get(&primary.spec.telemetry_address()).copied();
-        let is_collecting = matches!(status, Some(StatusCode::OK | StatusCode::NOT_FOUND));
+        let is_collecting = status == Some(StatusCode::OK);
 
         let outage = self.primaries.entry(primary.spec.dc.clone()).or_default();
         outage.observe(is_collecting, Instant::now())

@@ -200,7 +200,7 @@ mod tests {
 
         for (labels, is_accepted) in [
             (agent.as_str(), true),
-            // A collector of version 0.1 does not set the label `host`.
+            // A series may lack labels of its target.
             ("__name__=up job=gateway", true),
             ("__name__=up job=shop revision=3", true),
             ("__name__=dujiang_gateway_x host=a unit=u", true),
