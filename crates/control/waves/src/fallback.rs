@@ -18,6 +18,7 @@
 //! system serves the wave again.
 
 use dujiang_access::Action;
+use dujiang_api::Object;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::cutover::RequestHold;
 use dujiang_control_core::cache::ResourceCache;
@@ -178,6 +179,7 @@ impl Workflow for FallbackWorkflow {
         .approval(APPROVAL_TTL))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &FallBack,
@@ -185,95 +187,25 @@ impl Workflow for FallbackWorkflow {
         operation: &mut Operation,
         progress: &mut WaveProgress,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        if step == FallbackStep::Start {
-            let mut wave = require_wave(
-                cluster,
-                &params.wave,
-                (&params.uid, params.generation),
-                &[WavePhase::Migrated],
-            )
-            .await?;
-            require_no_restore(ctx, &wave.spec.application)?;
-            require_consistent(cluster, &wave).await?;
-            operation.name().clone_into(&mut wave.status.operation);
-            return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
-        }
-
-        let wave = cluster.require::<WaveSpec>(&params.wave).await?;
-        let application = &wave.spec.application;
-        let mut session = Session::open(cluster, &wave.spec, &wave.status.import).await?;
-        if !wave.status.strict && matches!(step, FallbackStep::Export | FallbackStep::Reconcile) {
-            session.spec.mapping = session.spec.mapping.with_earlier_defaults();
-        }
-        if matches!(
-            step,
-            FallbackStep::Drain
-                | FallbackStep::Seal
-                | FallbackStep::Export
-                | FallbackStep::Reconcile
-                | FallbackStep::Archive
-        ) {
-            RequestHold::check(&operation.status).map_err(ApiError)?;
-        }
-
+        let run = Run {
+            ctx,
+            params,
+            operation,
+            progress,
+        };
         match step {
-            FallbackStep::Start | FallbackStep::Check => {
-                // Proves that the legacy system is reachable before any request is held.
-                session
-                    .legacy
-                    .set_state(LegacyState::Sealed)
-                    .await
-                    .map_err(failed)?;
-                pending(&session.target).await?;
-                return barrier::check(ctx, operation, application).await;
-            }
-            FallbackStep::Drain | FallbackStep::Seal => {
-                if step == FallbackStep::Drain {
-                    progress.hold = RequestHold::begin(&operation.status);
-                }
-
-                let state = if step == FallbackStep::Drain {
-                    ImportState::Draining
-                } else {
-                    ImportState::Sealed
-                };
-                session.target.set_state(state).await.map_err(failed)?;
-                if pending(&session.target).await? > 0 {
-                    return Ok(Progress::Waiting);
-                }
-            }
-            FallbackStep::Export => {
-                let job = |progress, _| send_export(session, progress);
-                return run_job(cluster, operation, progress, "exported", job).await;
-            }
-            FallbackStep::Reconcile => {
-                let name = format!(
-                    "{}-return-{:.8}",
-                    wave.status.import, operation.metadata.uid
-                );
-                let job = |progress, reporter| reconcile(session, name, progress, reporter);
-                return run_job(cluster, operation, progress, "reconciled", job).await;
-            }
-            FallbackStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
-            FallbackStep::RecordBarrier => {
-                return Ok(barrier::await_recorded(ctx, operation, application).await);
-            }
-            FallbackStep::Switch => {
-                switch(&session).await.map_err(failed)?;
-                end_pause(operation, progress, &wave.spec.source, ctx.cluster.now());
-            }
-            FallbackStep::Unload => {
-                require_no_restore(ctx, application)?;
-                unload(&session.target).await.map_err(failed)?;
-                return set_barrier(ctx, operation, &wave).await;
-            }
-            FallbackStep::Release => {
-                return release(ctx, operation, wave, WavePhase::Returned).await;
-            }
+            FallbackStep::Start => run.start().await,
+            FallbackStep::Check => run.check().await,
+            FallbackStep::Drain => run.drain().await,
+            FallbackStep::Seal => run.restrict(ImportState::Sealed).await,
+            FallbackStep::Export => run.export().await,
+            FallbackStep::Reconcile => run.reconcile().await,
+            FallbackStep::Archive => run.archive().await,
+            FallbackStep::RecordBarrier => run.record_barrier().await,
+            FallbackStep::Switch => run.switch().await,
+            FallbackStep::Unload => run.unload().await,
+            FallbackStep::Release => run.release().await,
         }
-
-        Ok(Progress::Done)
     }
 
     async fn undo(
@@ -295,5 +227,142 @@ impl Workflow for FallbackWorkflow {
                 .map_err(failed),
             _ => Ok(()),
         }
+    }
+}
+
+/// What each step of a fallback starts from.
+struct Run<'a> {
+    ctx: &'a mut Context,
+    params: &'a FallBack,
+    operation: &'a mut Operation,
+    progress: &'a mut WaveProgress,
+}
+
+impl Run<'_> {
+    /// Reads the wave, and creates the clients for both sides.
+    async fn open(&self) -> ApiResult<(Object<WaveSpec>, Session)> {
+        let cluster = &self.ctx.cluster;
+        let wave = cluster.require::<WaveSpec>(&self.params.wave).await?;
+        let mut session = Session::open(cluster, &wave.spec, &wave.status.import).await?;
+        if !wave.status.strict {
+            session.spec.mapping = session.spec.mapping.with_earlier_defaults();
+        }
+        Ok((wave, session))
+    }
+
+    /// Like [`Self::open`], for a step during which requests are held. Fails if the operation is paused.
+    async fn open_held(&self) -> ApiResult<(Object<WaveSpec>, Session)> {
+        let opened = self.open().await?;
+        RequestHold::check(&self.operation.status).map_err(ApiError)?;
+        Ok(opened)
+    }
+
+    async fn start(self) -> ApiResult<Progress> {
+        let Self {
+            ctx,
+            params,
+            operation,
+            ..
+        } = self;
+        let cluster = &ctx.cluster.clone();
+        let mut wave = require_wave(
+            cluster,
+            &params.wave,
+            (&params.uid, params.generation),
+            &[WavePhase::Migrated],
+        )
+        .await?;
+        require_no_restore(ctx, &wave.spec.application)?;
+        require_consistent(cluster, &wave).await?;
+        operation.name().clone_into(&mut wave.status.operation);
+        set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done)
+    }
+
+    /// Proves that the legacy system is reachable before any request is held.
+    async fn check(self) -> ApiResult<Progress> {
+        let (wave, Session { legacy, target, .. }) = self.open().await?;
+        legacy
+            .set_state(LegacyState::Sealed)
+            .await
+            .map_err(failed)?;
+        pending(&target).await?;
+        barrier::check(self.ctx, self.operation, &wave.spec.application).await
+    }
+
+    async fn drain(self) -> ApiResult<Progress> {
+        self.progress.hold = RequestHold::begin(&self.operation.status);
+        self.restrict(ImportState::Draining).await
+    }
+
+    /// Gives the import `state`, and waits until the application has no pending request.
+    async fn restrict(self, state: ImportState) -> ApiResult<Progress> {
+        let (_, Session { target, .. }) = self.open_held().await?;
+        target.set_state(state).await.map_err(failed)?;
+        if pending(&target).await? > 0 {
+            return Ok(Progress::Waiting);
+        }
+
+        Ok(Progress::Done)
+    }
+
+    async fn export(self) -> ApiResult<Progress> {
+        let (_, session) = self.open_held().await?;
+        let job = |progress, _| send_export(session, progress);
+        run_job(
+            &self.ctx.cluster,
+            self.operation,
+            self.progress,
+            "exported",
+            job,
+        )
+        .await
+    }
+
+    async fn reconcile(self) -> ApiResult<Progress> {
+        let (wave, session) = self.open_held().await?;
+        let name = format!(
+            "{}-return-{:.8}",
+            wave.status.import, self.operation.metadata.uid
+        );
+        let job = |progress, reporter| reconcile(session, name, progress, reporter);
+        run_job(
+            &self.ctx.cluster,
+            self.operation,
+            self.progress,
+            "reconciled",
+            job,
+        )
+        .await
+    }
+
+    async fn archive(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open_held().await?;
+        archive_reconciled(self.ctx, self.operation, &wave).await
+    }
+
+    async fn record_barrier(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        Ok(barrier::await_recorded(self.ctx, self.operation, &wave.spec.application).await)
+    }
+
+    async fn switch(self) -> ApiResult<Progress> {
+        let (wave, session) = self.open().await?;
+        switch(&session).await.map_err(failed)?;
+
+        let now = self.ctx.cluster.now();
+        end_pause(self.operation, self.progress, &wave.spec.source, now);
+        Ok(Progress::Done)
+    }
+
+    async fn unload(self) -> ApiResult<Progress> {
+        let (wave, session) = self.open().await?;
+        require_no_restore(self.ctx, &wave.spec.application)?;
+        unload(&session.target).await.map_err(failed)?;
+        set_barrier(self.ctx, self.operation, &wave).await
+    }
+
+    async fn release(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        release(self.ctx, self.operation, wave, WavePhase::Returned).await
     }
 }

@@ -11,6 +11,7 @@ mod keys;
 mod kind;
 mod legacy;
 mod migrate;
+mod migrate_jobs;
 mod monitor;
 mod resolve;
 mod restores;

@@ -18,6 +18,7 @@
 //! the wave.
 
 use dujiang_access::Action;
+use dujiang_api::Object;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::cutover::RequestHold;
 use dujiang_control_core::cache::ResourceCache;
@@ -25,15 +26,15 @@ use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_databases::barrier;
-use dujiang_migration::{Error, Scope, load};
+use dujiang_migration::Error;
 use dujiang_types::import::ImportState;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 
 use crate::imports::{import_name, require_consistent};
-use crate::jobs::{Outcome, Reporter};
+use crate::jobs::Outcome;
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
+use crate::migrate_jobs::Job;
 use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
     APPROVAL_TTL, Session, cutover_locks, end_pause, failed, require_wave, run_job, set_phase,
@@ -62,17 +63,6 @@ pub(crate) enum MigrateStep {
     Switch,
     ArchiveSwitch,
     Release,
-}
-
-impl MigrateStep {
-    /// The name of the event that is logged when this step has finished loading or reconciling an extract.
-    fn event(self) -> &'static str {
-        match self {
-            Self::Preload | Self::FinalDelta => "loaded",
-            Self::Refresh => "refreshed",
-            _ => "reconciled",
-        }
-    }
 }
 
 pub(crate) struct MigrateWorkflow;
@@ -149,6 +139,7 @@ impl Workflow for MigrateWorkflow {
         .approval(APPROVAL_TTL))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &MigrateWave,
@@ -156,105 +147,28 @@ impl Workflow for MigrateWorkflow {
         operation: &mut Operation,
         progress: &mut WaveProgress,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        if step == MigrateStep::Start {
-            let mut wave = require_wave(
-                cluster,
-                &params.wave,
-                (&params.uid, params.generation),
-                &READY,
-            )
-            .await?;
-            require_consistent(cluster, &wave).await?;
-            wave.status.import = import_name(&wave.spec.selector, &operation.metadata.uid);
-            wave.status.strict = true;
-            require_no_restore(ctx, &wave.spec.application)?;
-            operation.name().clone_into(&mut wave.status.operation);
-            return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
-        }
-
-        let wave = cluster.require::<WaveSpec>(&params.wave).await?;
-        let application = &wave.spec.application;
-        let import = import_name(&wave.spec.selector, &operation.metadata.uid);
-        let session = Session::open(cluster, &wave.spec, &import).await?;
-        if matches!(
-            step,
-            MigrateStep::Hold
-                | MigrateStep::FinalDelta
-                | MigrateStep::Reconcile
-                | MigrateStep::Archive
-        ) {
-            RequestHold::check(&operation.status).map_err(ApiError)?;
-        }
-
+        let run = Run {
+            ctx,
+            params,
+            operation,
+            progress,
+        };
         match step {
-            MigrateStep::Check => return barrier::check(ctx, operation, application).await,
-            MigrateStep::Hold => {
-                progress.hold = RequestHold::begin(&operation.status);
-                session
-                    .target
-                    .set_state(ImportState::Held)
-                    .await
-                    .map_err(failed)?;
-
-                if session
-                    .legacy
-                    .set_state(LegacyState::Sealed)
-                    .await
-                    .map_err(failed)?
-                    > 0
-                {
-                    return Ok(Progress::Waiting);
-                }
-
-                operation.status.log(
-                    "held",
-                    "the legacy system has sealed the wave",
-                    ctx.cluster.now(),
-                );
-            }
-            MigrateStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
-            MigrateStep::RecordBarrier => {
-                return Ok(barrier::await_recorded(ctx, operation, application).await);
-            }
-            MigrateStep::Switch => {
-                session
-                    .target
-                    .set_state(ImportState::Live)
-                    .await
-                    .map_err(failed)?;
-                end_pause(
-                    operation,
-                    progress,
-                    wave.spec.application.as_str(),
-                    ctx.cluster.now(),
-                );
-            }
-            MigrateStep::ArchiveSwitch => {
-                require_no_restore(ctx, application)?;
-                session
-                    .target
-                    .set_state(ImportState::Live)
-                    .await
-                    .map_err(failed)?;
-                return set_barrier(ctx, operation, &wave).await;
-            }
-            MigrateStep::Release => {
-                return release(ctx, operation, wave, WavePhase::Migrated).await;
-            }
-            _ => {
-                return run_job(
-                    cluster,
-                    operation,
-                    progress,
-                    step.event(),
-                    |progress, reporter| transfer(session, import, step, progress, reporter),
-                )
-                .await;
-            }
+            MigrateStep::Start => run.start().await,
+            MigrateStep::Preload => run.job("loaded", Job::preload).await,
+            MigrateStep::Verify => run.job("reconciled", Job::verify).await,
+            MigrateStep::Refresh => run.job("refreshed", Job::refresh).await,
+            MigrateStep::Check => run.check().await,
+            MigrateStep::CatchUp => run.job("reconciled", Job::catch_up).await,
+            MigrateStep::Hold => run.hold().await,
+            MigrateStep::FinalDelta => run.held_job("loaded", Job::final_delta).await,
+            MigrateStep::Reconcile => run.held_job("reconciled", Job::reconcile).await,
+            MigrateStep::Archive => run.archive().await,
+            MigrateStep::RecordBarrier => run.record_barrier().await,
+            MigrateStep::Switch => run.switch().await,
+            MigrateStep::ArchiveSwitch => run.archive_switch().await,
+            MigrateStep::Release => run.release().await,
         }
-
-        Ok(Progress::Done)
     }
 
     async fn undo(
@@ -293,101 +207,150 @@ impl Workflow for MigrateWorkflow {
     }
 }
 
-/// Runs the data work of `step`: downloads the step's extract, and then loads the extract, reconciles it, or both.
-async fn transfer(
-    session: Session,
-    import: String,
-    step: MigrateStep,
-    mut progress: WaveProgress,
-    mut reporter: Reporter,
-) -> Result<Outcome, Error> {
-    if step == MigrateStep::Preload {
-        session
-            .spec
-            .mapping
-            .require_complete(&session.target.types().await?)?;
+/// What each step of a migration starts from.
+struct Run<'a> {
+    ctx: &'a mut Context,
+    params: &'a MigrateWave,
+    operation: &'a mut Operation,
+    progress: &'a mut WaveProgress,
+}
+
+impl Run<'_> {
+    /// Reads the wave, and creates the clients for both sides.
+    async fn open(&self) -> ApiResult<(Object<WaveSpec>, Session)> {
+        let cluster = &self.ctx.cluster;
+        let wave = cluster.require::<WaveSpec>(&self.params.wave).await?;
+        let session = Session::open(cluster, &wave.spec, &self.import(&wave)).await?;
+        Ok((wave, session))
     }
 
-    if step == MigrateStep::Refresh {
-        let units = session.target.status().await?;
-        let preloaded = session
-            .legacy
-            .business_day(&format!("{import}-full"), 0)
-            .await?;
-        if units.iter().all(|unit| {
-            !unit.is_outdated && unit.business_day.is_none_or(|day| Some(day) == preloaded)
-        }) {
-            return Ok(Outcome {
+    fn import(&self, wave: &Object<WaveSpec>) -> String {
+        import_name(&wave.spec.selector, &self.operation.metadata.uid)
+    }
+
+    /// Fails if the operation is paused, because requests must not be held during a pause.
+    fn check_hold(&self) -> ApiResult<()> {
+        RequestHold::check(&self.operation.status).map_err(ApiError)
+    }
+
+    /// Starts or polls the step's data work, and logs `event` when the work has finished.
+    async fn job<F>(self, event: &str, work: fn(Job) -> F) -> ApiResult<Progress>
+    where
+        F: Future<Output = Result<Outcome, Error>> + Send + 'static,
+    {
+        let (wave, session) = self.open().await?;
+        let import = self.import(&wave);
+        let start = |progress, reporter| {
+            work(Job {
+                session,
+                import,
                 progress,
-                summary: "the preload is up to date".to_owned(),
-                ..Outcome::default()
-            });
-        }
-        progress.reconciled_through = 0;
-    }
-
-    let stage = match step {
-        MigrateStep::Preload | MigrateStep::Verify => "full".to_owned(),
-        // The extract of an earlier attempt may be outdated too.
-        MigrateStep::Refresh => format!("refresh-{}", Timestamp::now().as_millisecond()),
-        MigrateStep::CatchUp => "catch-up".to_owned(),
-        _ => "final".to_owned(),
-    };
-    let name = format!("{import}-{stage}");
-    if matches!(
-        step,
-        MigrateStep::Refresh | MigrateStep::CatchUp | MigrateStep::FinalDelta
-    ) {
-        session
-            .require_same_day(&name, progress.reconciled_through)
-            .await?;
-    }
-
-    let (extract, _dir) = session
-        .legacy
-        .extract(&name, progress.reconciled_through, &session.spec.mapping)
-        .await?;
-
-    if step == MigrateStep::Preload {
-        session.target.set_state(ImportState::Loading).await?;
-    }
-
-    if matches!(
-        step,
-        MigrateStep::Preload
-            | MigrateStep::Refresh
-            | MigrateStep::CatchUp
-            | MigrateStep::FinalDelta
-    ) {
-        let report = load(&extract, &session.target, false, &mut reporter).await?;
-        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), type_load| {
-            (read + type_load.read, loaded + type_load.loaded)
-        });
-        progress.breaks.append(&mut reporter.breaks);
-        if step == MigrateStep::Preload {
-            if read == 0 {
-                return Err(Error::EmptyExtract {
-                    selector: session.spec.selector.clone(),
-                });
-            }
-            progress.loaded = report;
-        }
-
-        if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) {
-            let summary = format!(
-                "{read} records up to position {}, of which {} were rejected",
-                extract.position,
-                read - loaded
-            );
-            return Ok(Outcome {
-                progress,
-                summary,
-                ..Outcome::default()
-            });
-        }
-    }
-
-    session
-        .reconcile(&extract, Scope::Takeover, progress, &mut reporter)
+                reporter,
+            })
+        };
+        run_job(
+            &self.ctx.cluster,
+            self.operation,
+            self.progress,
+            event,
+            start,
+        )
         .await
+    }
+
+    /// Like [`Self::job`], for a step during which requests are held.
+    async fn held_job<F>(self, event: &str, work: fn(Job) -> F) -> ApiResult<Progress>
+    where
+        F: Future<Output = Result<Outcome, Error>> + Send + 'static,
+    {
+        self.check_hold()?;
+        self.job(event, work).await
+    }
+
+    async fn start(self) -> ApiResult<Progress> {
+        let Self {
+            ctx,
+            params,
+            operation,
+            ..
+        } = self;
+        let cluster = &ctx.cluster.clone();
+        let mut wave = require_wave(
+            cluster,
+            &params.wave,
+            (&params.uid, params.generation),
+            &READY,
+        )
+        .await?;
+        require_consistent(cluster, &wave).await?;
+        wave.status.import = import_name(&wave.spec.selector, &operation.metadata.uid);
+        wave.status.strict = true;
+        require_no_restore(ctx, &wave.spec.application)?;
+        operation.name().clone_into(&mut wave.status.operation);
+        set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done)
+    }
+
+    async fn check(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        barrier::check(self.ctx, self.operation, &wave.spec.application).await
+    }
+
+    async fn hold(self) -> ApiResult<Progress> {
+        let (_, Session { legacy, target, .. }) = self.open().await?;
+        self.check_hold()?;
+
+        self.progress.hold = RequestHold::begin(&self.operation.status);
+        target.set_state(ImportState::Held).await.map_err(failed)?;
+        if legacy
+            .set_state(LegacyState::Sealed)
+            .await
+            .map_err(failed)?
+            > 0
+        {
+            return Ok(Progress::Waiting);
+        }
+
+        let reason = "the legacy system has sealed the wave";
+        self.operation
+            .status
+            .log("held", reason, self.ctx.cluster.now());
+        Ok(Progress::Done)
+    }
+
+    async fn archive(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        self.check_hold()?;
+        archive_reconciled(self.ctx, self.operation, &wave).await
+    }
+
+    async fn record_barrier(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        Ok(barrier::await_recorded(self.ctx, self.operation, &wave.spec.application).await)
+    }
+
+    async fn switch(self) -> ApiResult<Progress> {
+        let (wave, Session { target, .. }) = self.open().await?;
+        target.set_state(ImportState::Live).await.map_err(failed)?;
+
+        let now = self.ctx.cluster.now();
+        end_pause(
+            self.operation,
+            self.progress,
+            wave.spec.application.as_str(),
+            now,
+        );
+        Ok(Progress::Done)
+    }
+
+    async fn archive_switch(self) -> ApiResult<Progress> {
+        let (wave, Session { target, .. }) = self.open().await?;
+        require_no_restore(self.ctx, &wave.spec.application)?;
+        target.set_state(ImportState::Live).await.map_err(failed)?;
+        set_barrier(self.ctx, self.operation, &wave).await
+    }
+
+    async fn release(self) -> ApiResult<Progress> {
+        let (wave, _) = self.open().await?;
+        release(self.ctx, self.operation, wave, WavePhase::Migrated).await
+    }
 }

@@ -339,7 +339,9 @@ pub(crate) async fn run<K: BucketBacked>(
             return await_writers(&ctx.cluster, params, &files, operation).await;
         }
         VolumeStep::Archive if is_switched => return archive_replaced(ctx, files, operation).await,
-        _ => return Ok(Progress::Done),
+        VolumeStep::Restore | VolumeStep::Switch | VolumeStep::Archive => {
+            return Ok(Progress::Done);
+        }
     };
 
     // A waiting step commits its writes only together with a change of the operation.

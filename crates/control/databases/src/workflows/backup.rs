@@ -2,7 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, recorded, wait};
@@ -41,6 +41,7 @@ impl Workflow for BackupWorkflow {
 
     /// Takes the backup on the primary, and then waits until the lineage is recorded. After a move or failover, the
     /// backup starts over on the new primary.
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &BackupDatabase,
@@ -49,62 +50,80 @@ impl Workflow for BackupWorkflow {
         state: &mut Option<BackupSet>,
     ) -> ApiResult<Progress> {
         let unit = require_repository(&ctx.cluster, &params.database).await?;
-        if step == BackupStep::RecordLineage {
-            let progress = await_lineage(ctx, operation, &unit).await;
-            if progress == Progress::Done {
-                let BackupSet { label, .. } = recorded(state)?;
-                let reason = format!("backup {label} and its WAL are in the repository");
-                operation.status.log("completed", reason, ctx.cluster.now());
-            }
-            return Ok(progress);
+        match step {
+            BackupStep::BackUp => back_up(ctx, params, &unit, operation, state).await,
+            BackupStep::RecordLineage => record_lineage(ctx, &unit, operation, state).await,
         }
-
-        if unit.status.phase != Phase::Serving {
-            return Ok(wait(
-                operation,
-                format!("{} is not serving", params.database),
-                ctx.cluster.now(),
-            ));
-        }
-
-        let command = Command::Backup { full: params.full };
-        let label = format!("epoch {}", unit.status.epoch);
-        let backup: BackupSet = match agents::poll(
-            &ctx.cluster,
-            operation,
-            &label,
-            (&unit, &unit.status.home),
-            command,
-        )
-        .await
-        {
-            Ok(Poll::Done(backup)) => backup,
-            Ok(Poll::Running) => return Ok(Progress::Waiting),
-            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause, ctx.cluster.now())),
-            Err(error) => {
-                // If a cutover has begun meanwhile, the cutover explains the failure. The next attempt reads the new
-                // record.
-                let cache = ctx.cluster.unguarded_snapshot();
-                let has_changed = cache
-                    .units
-                    .get(&params.database)
-                    .is_some_and(|cached| cached.metadata.revision > unit.metadata.revision);
-                return if has_changed {
-                    Ok(Progress::Waiting)
-                } else {
-                    Err(error)
-                };
-            }
-        };
-
-        if backup.has_checksum_errors {
-            return Err(rejected(format!(
-                "backup {} contains damaged pages",
-                backup.label
-            )));
-        }
-
-        *state = Some(backup);
-        Ok(Progress::Done)
     }
+}
+
+async fn back_up(
+    ctx: &Context,
+    params: &BackupDatabase,
+    unit: &Unit,
+    operation: &mut Operation,
+    state: &mut Option<BackupSet>,
+) -> ApiResult<Progress> {
+    if unit.status.phase != Phase::Serving {
+        return Ok(wait(
+            operation,
+            format!("{} is not serving", params.database),
+            ctx.cluster.now(),
+        ));
+    }
+
+    let command = Command::Backup { full: params.full };
+    let label = format!("epoch {}", unit.status.epoch);
+    let backup: BackupSet = match agents::poll(
+        &ctx.cluster,
+        operation,
+        &label,
+        (unit, &unit.status.home),
+        command,
+    )
+    .await
+    {
+        Ok(Poll::Done(backup)) => backup,
+        Ok(Poll::Running) => return Ok(Progress::Waiting),
+        Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause, ctx.cluster.now())),
+        Err(error) => {
+            // If a cutover has begun meanwhile, the cutover explains the failure. The next attempt reads the new
+            // record.
+            let cache = ctx.cluster.unguarded_snapshot();
+            let has_changed = cache
+                .units
+                .get(&params.database)
+                .is_some_and(|cached| cached.metadata.revision > unit.metadata.revision);
+            return if has_changed {
+                Ok(Progress::Waiting)
+            } else {
+                Err(error)
+            };
+        }
+    };
+
+    if backup.has_checksum_errors {
+        return Err(rejected(format!(
+            "backup {} contains damaged pages",
+            backup.label
+        )));
+    }
+
+    *state = Some(backup);
+    Ok(Progress::Done)
+}
+
+async fn record_lineage(
+    ctx: &mut Context,
+    unit: &Unit,
+    operation: &mut Operation,
+    state: &mut Option<BackupSet>,
+) -> ApiResult<Progress> {
+    let progress = await_lineage(ctx, operation, unit).await;
+    if progress == Progress::Done {
+        let BackupSet { label, .. } = recorded(state)?;
+        let reason = format!("backup {label} and its WAL are in the repository");
+        operation.status.log("completed", reason, ctx.cluster.now());
+    }
+    Ok(progress)
 }

@@ -73,6 +73,7 @@ impl Workflow for ImportDumpWorkflow {
         .await
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &ImportDump,
@@ -80,19 +81,22 @@ impl Workflow for ImportDumpWorkflow {
         operation: &mut Operation,
         state: &mut Option<DumpReport>,
     ) -> ApiResult<Progress> {
-        if step == LoadStep::Preflight {
-            import_target(&ctx.cluster, &params.database).await?;
-            return Ok(Progress::Done);
+        match step {
+            LoadStep::Preflight => {
+                import_target(&ctx.cluster, &params.database).await?;
+                Ok(Progress::Done)
+            }
+            LoadStep::Load => {
+                transfer(
+                    &ctx.cluster,
+                    operation,
+                    &params.database,
+                    Some(params),
+                    state,
+                )
+                .await
+            }
         }
-
-        transfer(
-            &ctx.cluster,
-            operation,
-            &params.database,
-            Some(params),
-            state,
-        )
-        .await
     }
 }
 

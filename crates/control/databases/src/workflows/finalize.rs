@@ -64,6 +64,7 @@ impl Workflow for FinalizeWorkflow {
         Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &FinalizeUpgrade,
@@ -71,34 +72,17 @@ impl Workflow for FinalizeWorkflow {
         operation: &mut Operation,
         state: &mut Option<UnitId>,
     ) -> ApiResult<Progress> {
-        if let FinalizeStep::Unpublish = step {
-            let owner = recorded(state)?;
-            return retry_on_primary(&ctx.cluster, operation, owner, TransferCommand::Confirm)
-                .await;
+        match step {
+            FinalizeStep::Archive => {
+                let (_, retired) = units(&ctx.cluster, params).await?;
+                archive(&ctx.cluster, operation, &retired).await
+            }
+            FinalizeStep::Delete => delete(ctx, params, operation, state).await,
+            FinalizeStep::Unpublish => {
+                let owner = recorded(state)?;
+                retry_on_primary(&ctx.cluster, operation, owner, TransferCommand::Confirm).await
+            }
         }
-
-        let (mut owner, retired) = units(&ctx.cluster, params).await?;
-        if let FinalizeStep::Archive = step {
-            return archive(&ctx.cluster, operation, &retired).await;
-        }
-
-        handover::unlink(&mut owner.status);
-        ctx.txn.save(&owner)?;
-        ctx.txn.checks.push(Check {
-            key: retired.key(),
-            revision: retired.metadata.revision,
-        });
-        ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
-        deletion::reserve_name(&ctx.cluster, &retired.to_document(), &mut ctx.txn)?;
-
-        let reason = format!(
-            "{} is deleted; its hosts keep its files, and its backups remain restorable among those of {}",
-            retired.name(),
-            owner.name()
-        );
-        operation.status.log("finalized", reason, ctx.cluster.now());
-        *state = Some(UnitId::new(owner.id()).map_err(ApiError::internal)?);
-        Ok(Progress::Done)
     }
 }
 
@@ -148,4 +132,30 @@ async fn units(cluster: &Cluster, params: &FinalizeUpgrade) -> ApiResult<(Unit, 
     let retired = upgrade_peer(cluster, &owner).await?;
 
     Ok((owner, retired))
+}
+
+async fn delete(
+    ctx: &mut Context,
+    params: &FinalizeUpgrade,
+    operation: &mut Operation,
+    state: &mut Option<UnitId>,
+) -> ApiResult<Progress> {
+    let (mut owner, retired) = units(&ctx.cluster, params).await?;
+    handover::unlink(&mut owner.status);
+    ctx.txn.save(&owner)?;
+    ctx.txn.checks.push(Check {
+        key: retired.key(),
+        revision: retired.metadata.revision,
+    });
+    ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
+    deletion::reserve_name(&ctx.cluster, &retired.to_document(), &mut ctx.txn)?;
+
+    let reason = format!(
+        "{} is deleted; its hosts keep its files, and its backups remain restorable among those of {}",
+        retired.name(),
+        owner.name()
+    );
+    operation.status.log("finalized", reason, ctx.cluster.now());
+    *state = Some(UnitId::new(owner.id()).map_err(ApiError::internal)?);
+    Ok(Progress::Done)
 }

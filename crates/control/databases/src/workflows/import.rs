@@ -123,6 +123,7 @@ impl Workflow for ImportWorkflow {
         agents::call(cluster, &unit, &unit.status.home, preflight_command(params)).await
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &ImportDatabase,
@@ -131,57 +132,16 @@ impl Workflow for ImportWorkflow {
         result: &mut ImportResult,
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
-        let id = &params.database;
-
-        let progress = match step {
-            ImportStep::Preflight => {
-                let unit = import_target(cluster, id).await?;
-                let warnings = run_job(
-                    cluster,
-                    operation,
-                    (&unit, &unit.status.home),
-                    preflight_command(params),
-                )
-                .await?;
-                log_warnings(cluster, operation, warnings)
-            }
-            ImportStep::Close => {
-                let mut unit = import_target(cluster, id).await?;
-                let import = DatabaseImport {
-                    id: import_id(&operation.metadata.uid),
-                    source: params.server.clone(),
-                    epoch: unit.status.epoch,
-                    stage: DatabaseImportStage::Copying,
-                };
-
-                let reason = format!(
-                    "{} is closed, and copies {} through the replication slot {}",
-                    unit.name(),
-                    import.source.database,
-                    import.id
-                );
-                operation.status.log("copying", reason, cluster.now());
-                set_import(&mut unit, Some(import));
-                close(cluster, &mut unit, operation);
-                ctx.txn.save(&unit)?;
-                Progress::Done
-            }
-            ImportStep::Open => {
-                let progress =
-                    retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await?;
-                if progress == Progress::Done {
-                    let reason = format!(
-                        "writes paused for {} ms; the source follows until `dujiang db import finalize`",
-                        result.hold.release(cluster.now())
-                    );
-                    operation.status.log("completed", reason, cluster.now());
-                }
-                progress
-            }
-            _ => Box::pin(replicate(ctx, params, step, operation, result)).await?,
-        };
-
-        Ok(progress)
+        match step {
+            ImportStep::Preflight => preflight(cluster, params, operation).await,
+            ImportStep::Close => close_unit(ctx, params, operation).await,
+            ImportStep::Copy => copy(cluster, params, operation).await,
+            ImportStep::Compare => compare(cluster, params, operation, result).await,
+            ImportStep::PrepareReverse => prepare_reverse(cluster, params, operation).await,
+            ImportStep::TakeOver => take_over(cluster, params, operation, result).await,
+            ImportStep::Switch => switch(ctx, params, operation).await,
+            ImportStep::Open => open(cluster, params, operation, result).await,
+        }
     }
 
     async fn undo(
@@ -224,7 +184,12 @@ impl Workflow for ImportWorkflow {
                 closure::reopen(&mut unit.status);
             }
             // This ends the running step, and makes the primary unseal the source at once.
-            _ => set_stage(&mut unit, DatabaseImportStage::Abandoned),
+            ImportStep::Copy
+            | ImportStep::Compare
+            | ImportStep::PrepareReverse
+            | ImportStep::TakeOver
+            | ImportStep::Switch
+            | ImportStep::Open => set_stage(&mut unit, DatabaseImportStage::Abandoned),
         }
 
         Ok(ctx.txn.save(&unit)?)
@@ -272,20 +237,60 @@ fn check_address(cluster: &Cluster, unit: &Unit, address: IpAddr) -> ApiResult<(
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
-/// Runs one of the import steps from `copy` to `switch`. Fails if the unit's primary has changed, because that ends the
-/// logical replication from the source.
-async fn replicate(
+async fn preflight(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = import_target(cluster, &params.database).await?;
+    let warnings = run_job(
+        cluster,
+        operation,
+        (&unit, &unit.status.home),
+        preflight_command(params),
+    )
+    .await?;
+    Ok(log_warnings(cluster, operation, warnings))
+}
+
+async fn close_unit(
     ctx: &mut Context,
     params: &ImportDatabase,
-    step: ImportStep,
     operation: &mut Operation,
-    result: &mut ImportResult,
 ) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    let mut unit = import_target(cluster, &params.database).await?;
+    let import = DatabaseImport {
+        id: import_id(&operation.metadata.uid),
+        source: params.server.clone(),
+        epoch: unit.status.epoch,
+        stage: DatabaseImportStage::Copying,
+    };
+
+    let reason = format!(
+        "{} is closed, and copies {} through the replication slot {}",
+        unit.name(),
+        import.source.database,
+        import.id
+    );
+    operation.status.log("copying", reason, cluster.now());
+    set_import(&mut unit, Some(import));
+    close(cluster, &mut unit, operation);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+/// Reads the unit for a step from `copy` to `switch`. Fails if the unit's primary has changed, because that ends the
+/// logical replication from the source.
+async fn replicating_unit(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &Operation,
+) -> ApiResult<Unit> {
     // Only the steps during which the source is sealed run during a pause.
     RequestHold::check(&operation.status).map_err(ApiError)?;
 
-    let cluster = &ctx.cluster;
-    let mut unit = cluster
+    let unit = cluster
         .require::<UnitSpec>(params.database.as_str())
         .await?;
     if require_import(&unit)?.epoch != unit.status.epoch || unit.status.phase != Phase::Serving {
@@ -295,52 +300,107 @@ async fn replicate(
         )));
     }
 
-    match step {
-        ImportStep::Copy => {
-            let command = ImportCommand::Copy {
-                replace: params.replace,
-            };
-            let warnings = import_job(cluster, operation, &unit, command).await?;
-            Ok(log_warnings(cluster, operation, warnings))
-        }
-        ImportStep::Compare => {
-            let Some(rows) =
-                import_job::<u64>(cluster, operation, &unit, ImportCommand::Compare).await?
-            else {
-                return Ok(Progress::Waiting);
-            };
+    Ok(unit)
+}
 
-            result.rows_compared = rows;
-            let reason = format!("the schemas and {rows} rows are equal; statistics are gathered");
-            operation.status.log("compared", reason, cluster.now());
-            Ok(Progress::Done)
-        }
-        ImportStep::PrepareReverse => {
-            import_step(cluster, operation, &unit, ImportCommand::PrepareReverse).await
-        }
-        ImportStep::TakeOver => {
-            result.hold = RequestHold::begin(&operation.status);
-            let as_owner = params.as_owner;
-            import_step(
-                cluster,
-                operation,
-                &unit,
-                ImportCommand::TakeOver { as_owner },
-            )
-            .await
-        }
-        _ => {
-            let reason = format!(
-                "{} has the last commit of {}, which is sealed",
-                unit.name(),
-                params.server.database
-            );
-            operation.status.log("switched", reason, cluster.now());
+async fn copy(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = replicating_unit(cluster, params, operation).await?;
+    let command = ImportCommand::Copy {
+        replace: params.replace,
+    };
+    let warnings = import_job(cluster, operation, &unit, command).await?;
+    Ok(log_warnings(cluster, operation, warnings))
+}
 
-            set_stage(&mut unit, DatabaseImportStage::Switched);
-            closure::reopen(&mut unit.status);
-            ctx.txn.save(&unit)?;
-            Ok(Progress::Done)
-        }
+async fn compare(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+    result: &mut ImportResult,
+) -> ApiResult<Progress> {
+    let unit = replicating_unit(cluster, params, operation).await?;
+    let Some(rows) = import_job::<u64>(cluster, operation, &unit, ImportCommand::Compare).await?
+    else {
+        return Ok(Progress::Waiting);
+    };
+
+    result.rows_compared = rows;
+    let reason = format!("the schemas and {rows} rows are equal; statistics are gathered");
+    operation.status.log("compared", reason, cluster.now());
+    Ok(Progress::Done)
+}
+
+async fn prepare_reverse(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = replicating_unit(cluster, params, operation).await?;
+    import_step(cluster, operation, &unit, ImportCommand::PrepareReverse).await
+}
+
+async fn take_over(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+    result: &mut ImportResult,
+) -> ApiResult<Progress> {
+    let unit = replicating_unit(cluster, params, operation).await?;
+    result.hold = RequestHold::begin(&operation.status);
+    let as_owner = params.as_owner;
+    import_step(
+        cluster,
+        operation,
+        &unit,
+        ImportCommand::TakeOver { as_owner },
+    )
+    .await
+}
+
+async fn switch(
+    ctx: &mut Context,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    let mut unit = replicating_unit(cluster, params, operation).await?;
+    let reason = format!(
+        "{} has the last commit of {}, which is sealed",
+        unit.name(),
+        params.server.database
+    );
+    operation.status.log("switched", reason, cluster.now());
+
+    set_stage(&mut unit, DatabaseImportStage::Switched);
+    closure::reopen(&mut unit.status);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+async fn open(
+    cluster: &Cluster,
+    params: &ImportDatabase,
+    operation: &mut Operation,
+    result: &mut ImportResult,
+) -> ApiResult<Progress> {
+    let progress = retry_on_primary(
+        cluster,
+        operation,
+        &params.database,
+        TransferCommand::Confirm,
+    )
+    .await?;
+    if progress == Progress::Done {
+        let reason = format!(
+            "writes paused for {} ms; the source follows until `dujiang db import finalize`",
+            result.hold.release(cluster.now())
+        );
+        operation.status.log("completed", reason, cluster.now());
     }
+
+    Ok(progress)
 }

@@ -4,12 +4,14 @@ use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::unit::import::DatabaseImportStage;
+use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::import::{FinalizeImport, ImportCommand};
+use dujiang_types::UnitId;
 use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 
@@ -67,6 +69,7 @@ impl Workflow for FinalizeImportWorkflow {
         }))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &FinalizeImport,
@@ -76,63 +79,94 @@ impl Workflow for FinalizeImportWorkflow {
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
         let id = &params.database;
-        if step == FinalizeImportStep::Unpublish {
-            return retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await;
-        }
-
-        let mut unit = cluster.require::<UnitSpec>(id.as_str()).await?;
-        let import = require_import(&unit)?;
-        let is_switched = import.stage == DatabaseImportStage::Switched;
-
         match step {
-            // A restore of the control store ends operations without an undo. Only the database knows how far the
-            // import got.
-            FinalizeImportStep::Recover if import.stage == DatabaseImportStage::Copying => {
-                let Some(stage) = import_job::<DatabaseImportStage>(
-                    cluster,
-                    operation,
-                    &unit,
-                    ImportCommand::Discard,
-                )
-                .await?
-                else {
-                    return Ok(Progress::Waiting);
-                };
-
-                set_stage(&mut unit, stage);
-                closure::reopen(&mut unit.status);
-                ctx.txn.save(&unit)?;
-                Ok(Progress::Done)
+            FinalizeImportStep::Recover => recover(ctx, id, operation).await,
+            FinalizeImportStep::Release => release(cluster, params, operation).await,
+            FinalizeImportStep::Discard => discard(cluster, id, operation).await,
+            FinalizeImportStep::Forget => forget(ctx, params, operation).await,
+            FinalizeImportStep::Unpublish => {
+                retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await
             }
-            FinalizeImportStep::Release if !params.without_source => {
-                import_step(cluster, operation, &unit, ImportCommand::Release).await
-            }
-            FinalizeImportStep::Discard if !is_switched => {
-                import_step(cluster, operation, &unit, ImportCommand::Discard).await
-            }
-            FinalizeImportStep::Forget => {
-                let source = &import.source.database;
-                let reason = if params.without_source {
-                    format!(
-                        "{source} was not cleaned up, and may have the replication slot {}",
-                        import.id
-                    )
-                } else if is_switched {
-                    format!(
-                        "{source} no longer follows {}, and stays sealed",
-                        unit.name()
-                    )
-                } else {
-                    format!("{source} serves, and {} has none of its data", unit.name())
-                };
-                operation.status.log("finalized", reason, cluster.now());
-
-                set_import(&mut unit, None);
-                closure::reopen(&mut unit.status);
-                ctx.txn.save(&unit)?;
-                Ok(Progress::Done)
-            }
-            _ => Ok(Progress::Done),
         }
     }
+}
+
+/// Learns how far the import got. A restore of the control store ends operations without an undo, so only the database
+/// knows.
+async fn recover(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    let mut unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    if require_import(&unit)?.stage != DatabaseImportStage::Copying {
+        return Ok(Progress::Done);
+    }
+
+    let Some(stage) =
+        import_job::<DatabaseImportStage>(cluster, operation, &unit, ImportCommand::Discard)
+            .await?
+    else {
+        return Ok(Progress::Waiting);
+    };
+
+    set_stage(&mut unit, stage);
+    closure::reopen(&mut unit.status);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+async fn release(
+    cluster: &Cluster,
+    params: &FinalizeImport,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = cluster
+        .require::<UnitSpec>(params.database.as_str())
+        .await?;
+    require_import(&unit)?;
+    if params.without_source {
+        return Ok(Progress::Done);
+    }
+
+    import_step(cluster, operation, &unit, ImportCommand::Release).await
+}
+
+async fn discard(cluster: &Cluster, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    if require_import(&unit)?.stage == DatabaseImportStage::Switched {
+        return Ok(Progress::Done);
+    }
+
+    import_step(cluster, operation, &unit, ImportCommand::Discard).await
+}
+
+async fn forget(
+    ctx: &mut Context,
+    params: &FinalizeImport,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    let mut unit = cluster
+        .require::<UnitSpec>(params.database.as_str())
+        .await?;
+    let import = require_import(&unit)?;
+
+    let source = &import.source.database;
+    let reason = if params.without_source {
+        format!(
+            "{source} was not cleaned up, and may have the replication slot {}",
+            import.id
+        )
+    } else if import.stage == DatabaseImportStage::Switched {
+        format!(
+            "{source} no longer follows {}, and stays sealed",
+            unit.name()
+        )
+    } else {
+        format!("{source} serves, and {} has none of its data", unit.name())
+    };
+    operation.status.log("finalized", reason, cluster.now());
+
+    set_import(&mut unit, None);
+    closure::reopen(&mut unit.status);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
 }

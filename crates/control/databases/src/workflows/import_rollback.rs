@@ -61,6 +61,7 @@ impl Workflow for RollBackImportWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RollBackImport,
@@ -69,68 +70,14 @@ impl Workflow for RollBackImportWorkflow {
         (): &mut (),
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
-        let mut unit = match step {
-            RollbackStep::Preflight | RollbackStep::Close => {
-                switched_unit(cluster, &params.database).await?
-            }
-            _ => {
-                cluster
-                    .require::<UnitSpec>(params.database.as_str())
-                    .await?
-            }
-        };
-        let source = require_import(&unit)?.source.database.to_string();
-
+        let id = &params.database;
         match step {
-            RollbackStep::Preflight => {
-                return import_step(cluster, operation, &unit, ImportCommand::PrepareRollback)
-                    .await;
-            }
-            RollbackStep::Close => {
-                close(cluster, &mut unit, operation);
-                ctx.txn.save(&unit)?;
-            }
-            RollbackStep::HandBack => {
-                let Some(rows) =
-                    import_job::<u64>(cluster, operation, &unit, ImportCommand::HandBack).await?
-                else {
-                    return Ok(Progress::Waiting);
-                };
-                operation
-                    .status
-                    .log("compared", format!("{rows} rows are equal"), cluster.now());
-            }
-            RollbackStep::Switch => {
-                let reason = format!(
-                    "its import was rolled back; `dujiang db import finalize {}` reopens it with its earlier data",
-                    unit.name()
-                );
-                if let Some(closed) = &mut unit.status.closed {
-                    closed.reason = reason;
-                    closed.operation = None;
-                }
-                set_stage(&mut unit, DatabaseImportStage::RolledBack);
-                ctx.txn.save(&unit)?;
-            }
-            RollbackStep::Release => {
-                match import_step(cluster, operation, &unit, ImportCommand::Release).await {
-                    Ok(Progress::Done) => {
-                        let reason = format!(
-                            "{source} accepts writes again, and {} stays closed",
-                            unit.name()
-                        );
-                        operation.status.log("completed", reason, cluster.now());
-                    }
-                    Err(error) if error.0.status < 500 => {
-                        tasks::repeat(cluster, operation).await?;
-                        return Ok(wait(operation, error.0.detail, cluster.now()));
-                    }
-                    other => return other,
-                }
-            }
+            RollbackStep::Preflight => preflight(cluster, id, operation).await,
+            RollbackStep::Close => close_unit(ctx, id, operation).await,
+            RollbackStep::HandBack => hand_back(cluster, id, operation).await,
+            RollbackStep::Switch => switch(ctx, id).await,
+            RollbackStep::Release => release(cluster, id, operation).await,
         }
-
-        Ok(Progress::Done)
     }
 
     async fn undo(
@@ -167,4 +114,80 @@ async fn switched_unit(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
 
     check_open(&unit)?;
     Ok(unit)
+}
+
+async fn preflight(
+    cluster: &Cluster,
+    id: &UnitId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = switched_unit(cluster, id).await?;
+    import_step(cluster, operation, &unit, ImportCommand::PrepareRollback).await
+}
+
+async fn close_unit(
+    ctx: &mut Context,
+    id: &UnitId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let mut unit = switched_unit(&ctx.cluster, id).await?;
+    close(&ctx.cluster, &mut unit, operation);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+async fn hand_back(
+    cluster: &Cluster,
+    id: &UnitId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    require_import(&unit)?;
+
+    let Some(rows) = import_job::<u64>(cluster, operation, &unit, ImportCommand::HandBack).await?
+    else {
+        return Ok(Progress::Waiting);
+    };
+    operation
+        .status
+        .log("compared", format!("{rows} rows are equal"), cluster.now());
+    Ok(Progress::Done)
+}
+
+async fn switch(ctx: &mut Context, id: &UnitId) -> ApiResult<Progress> {
+    let mut unit = ctx.cluster.require::<UnitSpec>(id.as_str()).await?;
+    require_import(&unit)?;
+
+    let reason = format!(
+        "its import was rolled back; `dujiang db import finalize {}` reopens it with its earlier data",
+        unit.name()
+    );
+    if let Some(closed) = &mut unit.status.closed {
+        closed.reason = reason;
+        closed.operation = None;
+    }
+    set_stage(&mut unit, DatabaseImportStage::RolledBack);
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+async fn release(cluster: &Cluster, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    let source = require_import(&unit)?.source.database.to_string();
+
+    match import_step(cluster, operation, &unit, ImportCommand::Release).await {
+        Ok(Progress::Done) => {
+            let reason = format!(
+                "{source} accepts writes again, and {} stays closed",
+                unit.name()
+            );
+            operation.status.log("completed", reason, cluster.now());
+            Ok(Progress::Done)
+        }
+        Err(error) if error.0.status < 500 => {
+            tasks::repeat(cluster, operation).await?;
+            Ok(wait(operation, error.0.detail, cluster.now()))
+        }
+        other => other,
+    }
 }

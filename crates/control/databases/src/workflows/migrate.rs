@@ -74,83 +74,27 @@ impl Workflow for MigrateWorkflow {
         Ok(Vec::new())
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
-        MigrateDatabase { database, plan }: &MigrateDatabase,
+        params: &MigrateDatabase,
         step: MigrateStep,
         operation: &mut Operation,
         state: &mut Option<Vec<i64>>,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster;
-        let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        if let MigrateStep::Preflight = step {
-            let (versions, checksums) = pending(cluster, &unit, plan).await?;
-            ctx.txn = applied::record(cluster, &unit, &checksums)?;
-            *state = Some(versions);
-            return Ok(Progress::Done);
-        }
-
-        let remaining = recorded(state)?;
-        let next = migrations(cluster, plan)
-            .await?
-            .into_iter()
-            .find(|migration| remaining.contains(&migration.version));
-        let Some(migration) = next else {
-            operation
-                .status
-                .log("migrated", "no migration is pending", ctx.cluster.now());
-            return Ok(Progress::Done);
-        };
-
-        if unit.status.phase != Phase::Serving {
-            return Ok(wait(
-                operation,
-                format!("{database} is {}", unit.status.phase),
-                ctx.cluster.now(),
-            ));
-        }
-
-        let version = migration.version;
-        let sum = checksum(&migration);
-        let excerpt: String = migration
-            .sql
-            .split_whitespace()
-            .flat_map(|word| word.chars().chain([' ']))
-            .take(EXCERPT_CHARS)
-            .collect();
-        let command = Command::Migrate {
-            migration,
-            lock_timeout_ms: plan.lock_timeout_ms,
-        };
-
-        let label = format!("migration {version} in epoch {}", unit.status.epoch);
-
-        match agents::poll::<()>(
-            cluster,
-            operation,
-            &label,
-            (&unit, &unit.status.home),
-            command,
-        )
-        .await?
-        {
-            Poll::Done(()) => {
-                let mut checksums = applied::read(&cluster.cache.reader(), &unit)?;
-                checksums.insert(version, sum.clone());
-                ctx.txn = applied::record(cluster, &unit, &checksums)?;
-
-                remaining.retain(|pending| *pending != version);
-                operation.status.log(
-                    "applied",
-                    format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),
-                    ctx.cluster.now(),
-                );
+        let unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        match step {
+            MigrateStep::Preflight => {
+                let (versions, checksums) = pending(&ctx.cluster, &unit, &params.plan).await?;
+                ctx.txn = applied::record(&ctx.cluster, &unit, &checksums)?;
+                *state = Some(versions);
+                Ok(Progress::Done)
             }
-            Poll::Running => {}
-            Poll::Unreachable(cause) => return Ok(wait(operation, cause, ctx.cluster.now())),
+            MigrateStep::Apply => apply_next(ctx, params, &unit, operation, recorded(state)?).await,
         }
-
-        Ok(Progress::Waiting)
     }
 }
 
@@ -225,4 +169,75 @@ pub(super) async fn pending(
         ))),
         _ => Ok((pending, state.applied)),
     }
+}
+
+/// Starts or polls the first migration whose version is in `remaining`.
+async fn apply_next(
+    ctx: &mut Context,
+    MigrateDatabase { database, plan }: &MigrateDatabase,
+    unit: &Unit,
+    operation: &mut Operation,
+    remaining: &mut Vec<i64>,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    let next = migrations(cluster, plan)
+        .await?
+        .into_iter()
+        .find(|migration| remaining.contains(&migration.version));
+    let Some(migration) = next else {
+        operation
+            .status
+            .log("migrated", "no migration is pending", ctx.cluster.now());
+        return Ok(Progress::Done);
+    };
+
+    if unit.status.phase != Phase::Serving {
+        return Ok(wait(
+            operation,
+            format!("{database} is {}", unit.status.phase),
+            ctx.cluster.now(),
+        ));
+    }
+
+    let version = migration.version;
+    let sum = checksum(&migration);
+    let excerpt: String = migration
+        .sql
+        .split_whitespace()
+        .flat_map(|word| word.chars().chain([' ']))
+        .take(EXCERPT_CHARS)
+        .collect();
+    let command = Command::Migrate {
+        migration,
+        lock_timeout_ms: plan.lock_timeout_ms,
+    };
+
+    let label = format!("migration {version} in epoch {}", unit.status.epoch);
+
+    match agents::poll::<()>(
+        cluster,
+        operation,
+        &label,
+        (unit, &unit.status.home),
+        command,
+    )
+    .await?
+    {
+        Poll::Done(()) => {
+            let mut checksums = applied::read(&cluster.cache.reader(), unit)?;
+            checksums.insert(version, sum.clone());
+            ctx.txn = applied::record(cluster, unit, &checksums)?;
+
+            remaining.retain(|pending| *pending != version);
+            operation.status.log(
+                "applied",
+                format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),
+                ctx.cluster.now(),
+            );
+        }
+        Poll::Running => {}
+        Poll::Unreachable(cause) => return Ok(wait(operation, cause, ctx.cluster.now())),
+    }
+
+    Ok(Progress::Waiting)
 }

@@ -23,6 +23,7 @@ mod rotate;
 mod steps;
 mod transfer;
 mod transfer_plan;
+mod transfer_steps;
 mod update;
 mod vacuum;
 pub(crate) mod verify;

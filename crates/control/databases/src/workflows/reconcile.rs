@@ -12,7 +12,7 @@ use dujiang_database::reconciliation::{Peer, PeerRole, ReconciliationReport};
 use dujiang_workflow::{Progress, Step};
 
 use super::steps::{CALL_INTERVAL, COPY_TIMEOUT_S, retry_for_result};
-use super::transfer::publisher;
+use super::transfer_steps::publisher;
 use crate::lineage;
 
 pub(super) struct ReconcileWorkflow;

@@ -109,7 +109,9 @@ impl Workflow for ReindexWorkflow {
         match (step, to) {
             (ReindexStep::Reindex, _) => reindex(&ctx.cluster, database, operation).await,
             (ReindexStep::Reopen, _) => reopen(ctx, database, operation).await,
-            (_, None) => Ok(Progress::Done),
+            (ReindexStep::Close | ReindexStep::Seal | ReindexStep::Move, None) => {
+                Ok(Progress::Done)
+            }
             (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation, state).await,
             (ReindexStep::Seal, Some(_)) => {
                 retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Close).await

@@ -137,6 +137,7 @@ impl Workflow for RestoreWorkflow {
         Ok(Vec::new())
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RestoreDatabase,
@@ -144,47 +145,14 @@ impl Workflow for RestoreWorkflow {
         operation: &mut Operation,
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
-        let RestoreDatabase {
-            database, copy, to, ..
-        } = params;
-        let unit = require_repository(&ctx.cluster, database).await?;
-
-        if step == RestoreStep::Preflight {
-            ctx.retry_after = Some(CALL_INTERVAL);
-            return Box::pin(plan(&ctx.cluster, operation, &unit, params, state)).await;
+        let unit = require_repository(&ctx.cluster, &params.database).await?;
+        match step {
+            RestoreStep::Preflight => {
+                ctx.retry_after = Some(CALL_INTERVAL);
+                Box::pin(plan(&ctx.cluster, operation, &unit, params, state)).await
+            }
+            RestoreStep::Restore => restore(ctx, params, &unit, operation, state).await,
         }
-
-        let RestoreState::Planned(planned) = recorded(state)? else {
-            return Ok(Progress::Done);
-        };
-
-        let RestorePlan { dc, source } = &**planned;
-        let command = Command::Restore {
-            copy: copy.clone(),
-            source: Box::new(source.clone()),
-            target: to.clone(),
-            operation: operation.name().to_owned(),
-        };
-
-        let Some(restored) =
-            run_job::<DatabaseCopy>(&ctx.cluster, operation, (&unit, dc), command).await?
-        else {
-            return Ok(Progress::Waiting);
-        };
-
-        lineage::record_restore(ctx, &unit, &restored, source)?;
-
-        let reason = format!(
-            "the copy {copy} in {dc} holds {database} as of {:.0}",
-            restored.recovered_until.unwrap_or_default()
-        );
-        operation.status.log("restored", reason, ctx.cluster.now());
-        *state = Some(RestoreState::Restored {
-            dc: dc.clone(),
-            series: source.series.clone(),
-            copy: Box::new(restored),
-        });
-        Ok(Progress::Done)
     }
 
     async fn undo(
@@ -268,5 +236,48 @@ async fn plan(
     let reason = format!("restoring backup {} in {dc}", backup.label);
     operation.status.log("restoring", reason, cluster.now());
     *state = Some(RestoreState::Planned(Box::new(RestorePlan { dc, source })));
+    Ok(Progress::Done)
+}
+
+async fn restore(
+    ctx: &mut Context,
+    params: &RestoreDatabase,
+    unit: &Unit,
+    operation: &mut Operation,
+    state: &mut Option<RestoreState>,
+) -> ApiResult<Progress> {
+    let RestoreDatabase {
+        database, copy, to, ..
+    } = params;
+    let RestoreState::Planned(planned) = recorded(state)? else {
+        return Ok(Progress::Done);
+    };
+
+    let RestorePlan { dc, source } = &**planned;
+    let command = Command::Restore {
+        copy: copy.clone(),
+        source: Box::new(source.clone()),
+        target: to.clone(),
+        operation: operation.name().to_owned(),
+    };
+
+    let Some(restored) =
+        run_job::<DatabaseCopy>(&ctx.cluster, operation, (unit, dc), command).await?
+    else {
+        return Ok(Progress::Waiting);
+    };
+
+    lineage::record_restore(ctx, unit, &restored, source)?;
+
+    let reason = format!(
+        "the copy {copy} in {dc} holds {database} as of {:.0}",
+        restored.recovered_until.unwrap_or_default()
+    );
+    operation.status.log("restored", reason, ctx.cluster.now());
+    *state = Some(RestoreState::Restored {
+        dc: dc.clone(),
+        series: source.series.clone(),
+        copy: Box::new(restored),
+    });
     Ok(Progress::Done)
 }

@@ -31,7 +31,7 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::cutover::RequestHold;
-use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -83,22 +83,18 @@ pub(super) enum RestoreStep {
 }
 
 impl RestoreStep {
-    fn of_volume(self) -> Option<VolumeStep> {
-        match self {
-            Self::RestoreVolume => Some(VolumeStep::Restore),
-            Self::SwitchVolume => Some(VolumeStep::Switch),
-            Self::ArchiveVolume => Some(VolumeStep::Archive),
-            _ => None,
-        }
-    }
-
-    fn of_bucket(self) -> Option<VolumeStep> {
-        match self {
-            Self::RestoreBucket => Some(VolumeStep::Restore),
-            Self::SwitchBucket => Some(VolumeStep::Switch),
-            Self::ArchiveBucket => Some(VolumeStep::Archive),
-            _ => None,
-        }
+    /// Whether the step works on the databases that the step `plan` has chosen.
+    fn needs_databases(self) -> bool {
+        !matches!(
+            self,
+            Self::Plan
+                | Self::RestoreVolume
+                | Self::SwitchVolume
+                | Self::ArchiveVolume
+                | Self::RestoreBucket
+                | Self::SwitchBucket
+                | Self::ArchiveBucket
+        )
     }
 }
 
@@ -220,6 +216,7 @@ impl Workflow for RestoreApplicationWorkflow {
         Ok(notes)
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RestoreApplication,
@@ -227,82 +224,46 @@ impl Workflow for RestoreApplicationWorkflow {
         operation: &mut Operation,
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
-        if let Some(step) = step.of_volume() {
-            return Box::pin(volume::run::<ReplicatedVolumeSpec>(
-                ctx, params, step, operation,
-            ))
-            .await;
-        }
-        if let Some(step) = step.of_bucket() {
-            return Box::pin(volume::run::<BucketSpec>(ctx, params, step, operation)).await;
-        }
         // The step `plan` leaves no state if there is no database to restore.
-        if state.is_none() && (step != RestoreStep::Plan || has_only_files(&ctx.cluster, params)) {
+        if state.is_none() && step.needs_databases() {
             return Ok(Progress::Done);
         }
 
-        // Safety needs only the check at `Confirm`. The earlier checks avoid making copies and closing the application
-        // for a restore that would fail at `Confirm`.
-        if matches!(
-            step,
-            RestoreStep::Plan | RestoreStep::Close | RestoreStep::Confirm
-        ) && let Some(reason) = unconfirmed_gateways(&ctx.cluster, params)
-        {
-            ctx.retry_after = Some(CALL_INTERVAL);
-            return Ok(wait(operation, reason, ctx.cluster.now()));
-        }
-
-        if matches!(step, RestoreStep::Plan | RestoreStep::Close) {
-            Box::pin(recorder::check_writable(&ctx.cluster, &params.application)).await?;
-        }
-
-        if step == RestoreStep::Plan {
-            let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
-            request.check_masking(&ctx.cluster).await?;
-            request.precheck(&ctx.cluster).await?;
-            let copy = derived_name("restore", operation.id());
-            return Box::pin(request.plan(ctx, operation, copy, state)).await;
-        }
-
-        // Only the steps of a closed application run during a pause.
-        RequestHold::check(&operation.status).map_err(ApiError)?;
-
-        // Hours may have passed, in which a flow rule or a zone may have changed.
-        if step == RestoreStep::Confirm {
-            Box::pin(restore_checks::source(&ctx.cluster, params)).await?;
-        }
-
-        let mut attempt = Attempt::resume(ctx, operation, state)?;
+        let run = Run {
+            ctx,
+            params,
+            operation,
+            state,
+        };
         match step {
-            RestoreStep::Plan | RestoreStep::Restore => Box::pin(attempt.restore()).await,
-            RestoreStep::Open => Box::pin(attempt.open()).await,
-            RestoreStep::Prepare => Box::pin(attempt.prepare(params.keep_schema)).await,
-            RestoreStep::Close => {
-                Box::pin(attempt.precheck()).await?;
-                attempt.close()
+            RestoreStep::Plan => Box::pin(run.plan()).await,
+            RestoreStep::Restore => Box::pin(run.attempt()?.restore()).await,
+            RestoreStep::Open => Box::pin(run.attempt()?.open()).await,
+            RestoreStep::Prepare => Box::pin(run.attempt()?.prepare(params.keep_schema)).await,
+            RestoreStep::RestoreVolume => {
+                run.files::<ReplicatedVolumeSpec>(VolumeStep::Restore).await
             }
-            RestoreStep::Seal => Box::pin(attempt.seal()).await,
-            RestoreStep::Archive => Box::pin(attempt.archive()).await,
-            RestoreStep::Reconcile => Box::pin(attempt.reconcile()).await,
-            RestoreStep::Check => Box::pin(attempt.check()).await,
-            RestoreStep::Confirm => attempt.confirm(),
-            RestoreStep::Switch => attempt.switch(),
-            RestoreStep::RecordSwitch => {
-                Ok(
-                    barrier::await_recorded(attempt.ctx, attempt.operation, &params.application)
-                        .await,
-                )
+            RestoreStep::RestoreBucket => run.files::<BucketSpec>(VolumeStep::Restore).await,
+            RestoreStep::Close => run.close().await,
+            RestoreStep::Seal => Box::pin(run.attempt()?.seal()).await,
+            RestoreStep::Archive => Box::pin(run.attempt()?.archive()).await,
+            RestoreStep::Reconcile => Box::pin(run.attempt()?.reconcile()).await,
+            RestoreStep::Check => Box::pin(run.attempt()?.check()).await,
+            RestoreStep::Confirm => run.confirm().await,
+            RestoreStep::Switch => run.attempt()?.switch(),
+            RestoreStep::RecordSwitch => run.record_switch().await,
+            RestoreStep::SwitchVolume => {
+                run.files::<ReplicatedVolumeSpec>(VolumeStep::Switch).await
             }
-            RestoreStep::RestoreVolume
-            | RestoreStep::SwitchVolume
-            | RestoreStep::ArchiveVolume
-            | RestoreStep::RestoreBucket
-            | RestoreStep::SwitchBucket
-            | RestoreStep::ArchiveBucket => Ok(Progress::Done),
-            RestoreStep::Reopen => attempt.reopen(),
-            RestoreStep::Promote => Box::pin(attempt.promote()).await,
-            RestoreStep::BackUp => Box::pin(attempt.back_up()).await,
-            RestoreStep::RecordLineage => Box::pin(attempt.record_lineage()).await,
+            RestoreStep::SwitchBucket => run.files::<BucketSpec>(VolumeStep::Switch).await,
+            RestoreStep::Reopen => run.attempt()?.reopen(),
+            RestoreStep::Promote => Box::pin(run.attempt()?.promote()).await,
+            RestoreStep::BackUp => Box::pin(run.attempt()?.back_up()).await,
+            RestoreStep::RecordLineage => Box::pin(run.attempt()?.record_lineage()).await,
+            RestoreStep::ArchiveVolume => {
+                run.files::<ReplicatedVolumeSpec>(VolumeStep::Archive).await
+            }
+            RestoreStep::ArchiveBucket => run.files::<BucketSpec>(VolumeStep::Archive).await,
         }
     }
 
@@ -330,5 +291,99 @@ impl Workflow for RestoreApplicationWorkflow {
         }
 
         Ok(())
+    }
+}
+
+/// What each step of a restore starts from.
+struct Run<'a> {
+    ctx: &'a mut Context,
+    params: &'a RestoreApplication,
+    operation: &'a mut Operation,
+    state: &'a mut Option<RestoreState>,
+}
+
+impl<'a> Run<'a> {
+    /// Prepares a step that works on the databases.
+    fn attempt(self) -> ApiResult<Attempt<'a>> {
+        // Only the steps of a closed application run during a pause.
+        RequestHold::check(&self.operation.status).map_err(ApiError)?;
+        Attempt::resume(self.ctx, self.operation, self.state)
+    }
+
+    /// Runs a step that works on the volume or the bucket.
+    async fn files<K: BucketBacked>(self, step: VolumeStep) -> ApiResult<Progress> {
+        Box::pin(volume::run::<K>(
+            self.ctx,
+            self.params,
+            step,
+            self.operation,
+        ))
+        .await
+    }
+
+    /// Returns the step's result if the step must wait for a gateway.
+    ///
+    /// Safety needs only the check at `confirm`. The earlier checks avoid making copies and closing the application for
+    /// a restore that would fail at `confirm`.
+    fn wait_for_gateways(&mut self) -> Option<Progress> {
+        let reason = unconfirmed_gateways(&self.ctx.cluster, self.params)?;
+        self.ctx.retry_after = Some(CALL_INTERVAL);
+        Some(wait(self.operation, reason, self.ctx.cluster.now()))
+    }
+
+    async fn plan(mut self) -> ApiResult<Progress> {
+        if self.state.is_none() && has_only_files(&self.ctx.cluster, self.params) {
+            return Ok(Progress::Done);
+        }
+        if let Some(waiting) = self.wait_for_gateways() {
+            return Ok(waiting);
+        }
+
+        let Self {
+            ctx,
+            params,
+            operation,
+            state,
+        } = self;
+        Box::pin(recorder::check_writable(&ctx.cluster, &params.application)).await?;
+        let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
+        request.check_masking(&ctx.cluster).await?;
+        request.precheck(&ctx.cluster).await?;
+
+        let copy = derived_name("restore", operation.id());
+        Box::pin(request.plan(ctx, operation, copy, state)).await
+    }
+
+    async fn close(mut self) -> ApiResult<Progress> {
+        if let Some(waiting) = self.wait_for_gateways() {
+            return Ok(waiting);
+        }
+        Box::pin(recorder::check_writable(
+            &self.ctx.cluster,
+            &self.params.application,
+        ))
+        .await?;
+
+        let mut attempt = self.attempt()?;
+        Box::pin(attempt.precheck()).await?;
+        attempt.close()
+    }
+
+    async fn confirm(mut self) -> ApiResult<Progress> {
+        if let Some(waiting) = self.wait_for_gateways() {
+            return Ok(waiting);
+        }
+
+        // Hours may have passed, in which a flow rule or a zone may have changed.
+        let params = self.params;
+        let mut attempt = self.attempt()?;
+        Box::pin(restore_checks::source(&attempt.ctx.cluster, params)).await?;
+        attempt.confirm()
+    }
+
+    async fn record_switch(self) -> ApiResult<Progress> {
+        let params = self.params;
+        let attempt = self.attempt()?;
+        Ok(barrier::await_recorded(attempt.ctx, attempt.operation, &params.application).await)
     }
 }

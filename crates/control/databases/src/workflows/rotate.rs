@@ -8,6 +8,7 @@ use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::operation::RotateCredentials;
+use dujiang_types::UnitId;
 use dujiang_workflow::{Progress, Step};
 
 use super::steps::retry_on_primary;
@@ -45,6 +46,7 @@ impl Workflow for RotateWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         RotateCredentials { database }: &RotateCredentials,
@@ -52,23 +54,34 @@ impl Workflow for RotateWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        if let RotateStep::Rotate = step {
-            let mut unit = ctx.lock_unit(database).await?;
-            unit.status.password_generation += 1;
-            ctx.txn.save(&unit)?;
-            return Ok(Progress::Done);
+        match step {
+            RotateStep::Rotate => rotate(ctx, database).await,
+            RotateStep::Confirm => confirm(ctx, database, operation).await,
         }
-
-        let progress =
-            retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Confirm).await?;
-        if progress == Progress::Done {
-            operation.status.log(
-                "rotated",
-                "the database rejects the earlier passwords",
-                ctx.cluster.now(),
-            );
-        }
-
-        Ok(progress)
     }
+}
+
+async fn rotate(ctx: &mut Context, database: &UnitId) -> ApiResult<Progress> {
+    let mut unit = ctx.lock_unit(database).await?;
+    unit.status.password_generation += 1;
+    ctx.txn.save(&unit)?;
+    Ok(Progress::Done)
+}
+
+async fn confirm(
+    ctx: &Context,
+    database: &UnitId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let progress =
+        retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Confirm).await?;
+    if progress == Progress::Done {
+        operation.status.log(
+            "rotated",
+            "the database rejects the earlier passwords",
+            ctx.cluster.now(),
+        );
+    }
+
+    Ok(progress)
 }

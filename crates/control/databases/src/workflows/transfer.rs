@@ -28,41 +28,31 @@
 use std::marker::PhantomData;
 
 use dujiang_access::Action;
-use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::host::HostSpec;
-use dujiang_api::operation::cutover::{CutoverStage, RequestHold};
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{NOTE_EVENT, Operation};
-use dujiang_api::postgres::parameters::major_version;
 use dujiang_api::unit::ownership::Ownership;
-use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
-use dujiang_api::{ConditionStatus, Kind as _};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Lock, Workflow, recorded, wait,
 };
-use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
+use dujiang_database::command::TransferCommand;
 use dujiang_database::kinds::DatabaseOrigin;
-use dujiang_database::series::BackupSet;
-use dujiang_hosts::tasks;
+use dujiang_types::UnitId;
 use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
-use dujiang_types::{Code, Secret, UnitId};
-use dujiang_unit::controller::{exchange, handover};
-use dujiang_unit::durability;
+use dujiang_unit::controller::handover;
 use dujiang_workflow::{Progress, Step};
-use serde::de::DeserializeOwned;
 
 use super::locks::{self, TEST_RESTORE};
-use super::steps::{COPY_TIMEOUT_S, change_approval, on_primary, retry_on_primary, run_job};
+use super::steps::{COPY_TIMEOUT_S, change_approval, retry_on_primary};
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
-use crate::agents::{self, Poll};
-use crate::dependencies::check_target_packages;
+use super::transfer_steps::{Attempt, publisher};
+use crate::agents;
 use crate::lineage;
-use crate::secret_rotation::check_may_link;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransferStep {
@@ -157,6 +147,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         Ok(preflight(cluster, params).await?.notes)
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &R,
@@ -164,55 +155,34 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         operation: &mut Operation,
         state: &mut Option<Transfer>,
     ) -> ApiResult<Progress> {
-        let transfer = match step {
-            TransferStep::Preflight => state.insert(preflight(&ctx.cluster, params).await?),
-            _ => recorded(state)?,
+        let run = Run {
+            ctx,
+            operation,
+            state,
         };
-        let progress = match step {
-            TransferStep::Preflight => {
-                ctx.check_lock(&locks::change(transfer.target.as_str()), Some(operation))?;
-                for note in &transfer.notes {
-                    operation
-                        .status
-                        .log(NOTE_EVENT, note.clone(), ctx.cluster.now());
-                }
-                Progress::Done
-            }
-            TransferStep::Create => create_target(ctx, transfer, operation).await?,
-            TransferStep::OpenTarget | TransferStep::FinishSource | TransferStep::FinishTarget => {
-                finish(&ctx.cluster, step, transfer, operation).await?
-            }
-            _ => {
-                let source = ctx
-                    .cluster
-                    .require::<UnitSpec>(transfer.source.as_str())
-                    .await?;
-                let target = ctx
-                    .cluster
-                    .require::<UnitSpec>(transfer.target.as_str())
-                    .await?;
-
-                Box::pin(
-                    Attempt {
-                        ctx,
-                        operation,
-                        transfer,
-                        source,
-                        target,
-                    }
-                    .run(step),
-                )
-                .await?
-            }
-        };
-
-        if step == TransferStep::OpenTarget && progress == Progress::Done {
-            let now = ctx.cluster.now();
-            let reason = format!("requests were held for {} ms", transfer.hold.release(now));
-            operation.status.log("released", reason, now);
+        match step {
+            TransferStep::Preflight => run.preflight(params).await,
+            TransferStep::Create => run.create().await,
+            TransferStep::Link => run.units().await?.link(),
+            TransferStep::Probe => run.linked().await?.probe().await,
+            TransferStep::Publish => run.linked().await?.publish().await,
+            TransferStep::Subscribe => run.linked().await?.subscribe().await,
+            TransferStep::Copy => run.linked().await?.wait_for_copy().await,
+            TransferStep::Compare => run.linked().await?.compare().await,
+            TransferStep::BackUp => run.linked().await?.back_up().await,
+            TransferStep::PublishReverse => run.linked().await?.publish_reverse().await,
+            TransferStep::SubscribeReverse => run.linked().await?.subscribe_reverse().await,
+            TransferStep::Prepare => run.linked().await?.prepare().await,
+            TransferStep::CatchUp => run.linked().await?.catch_up().await,
+            TransferStep::Hold => run.linked().await?.hold(),
+            TransferStep::Drain => run.units().await?.drain(),
+            TransferStep::Seal => run.linked().await?.seal().await,
+            TransferStep::TakeOver => run.linked().await?.take_over().await,
+            TransferStep::Switch => run.linked().await?.switch(),
+            TransferStep::OpenTarget => run.open_target().await,
+            TransferStep::FinishSource => run.finish_source().await,
+            TransferStep::FinishTarget => run.finish_target().await,
         }
-
-        Ok(progress)
     }
 
     async fn undo(
@@ -244,129 +214,202 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     }
 }
 
-/// Creates the target unit of a transfer, without slots and otherwise like the source. A target left by an earlier
-/// attempt is reused.
-async fn create_target(
-    ctx: &mut Context,
-    transfer: &Transfer,
-    operation: &mut Operation,
-) -> ApiResult<Progress> {
-    let name = transfer.target.as_str();
-    let now = ctx.cluster.now();
-    let source = ctx
-        .cluster
-        .require::<UnitSpec>(transfer.source.as_str())
-        .await?;
-    let origin = if transfer.is_split() {
-        DatabaseOrigin::Split
-    } else {
-        DatabaseOrigin::Upgrade
-    };
+/// What each step of a transfer starts from.
+///
+/// The steps after the switch retry their failures, and never undo the transfer, because the new database already owns
+/// the slots. After an exchange, the source has the new database, and the target is the shadow with the old database.
+struct Run<'a> {
+    ctx: &'a mut Context,
+    operation: &'a mut Operation,
+    state: &'a mut Option<Transfer>,
+}
 
-    let existing = ctx.cluster.resources.get::<UnitSpec>(name).await?;
-    if let Some(target) = existing {
-        // The leftover of a failed attempt may have had another parent.
-        if target.status.link().is_none() {
-            lineage::record_transfer(ctx, &source, &target, origin)?;
+impl<'a> Run<'a> {
+    /// Reads both units for a step from `link` to `switch`.
+    async fn units(self) -> ApiResult<Attempt<'a>> {
+        Attempt::load(self.ctx, self.operation, recorded(self.state)?).await
+    }
+
+    /// Like [`Self::units`], but fails if the link between the units is broken, as it is after a failover.
+    async fn linked(self) -> ApiResult<Attempt<'a>> {
+        let attempt = self.units().await?;
+        attempt.check_link()?;
+        Ok(attempt)
+    }
+
+    async fn preflight(self, params: &impl TransferRequest) -> ApiResult<Progress> {
+        let Self {
+            ctx,
+            operation,
+            state,
+        } = self;
+        let transfer = state.insert(preflight(&ctx.cluster, params).await?);
+        ctx.check_lock(&locks::change(transfer.target.as_str()), Some(operation))?;
+
+        for note in &transfer.notes {
+            operation
+                .status
+                .log(NOTE_EVENT, note.clone(), ctx.cluster.now());
         }
-        return Ok(Progress::Done);
+        Ok(Progress::Done)
     }
 
-    let home = transfer.home.clone();
-    let version = transfer.version.clone();
-    let spec = UnitSpec {
-        slots: Vec::new(),
-        port: None,
-        home,
-        version,
-        ..source.spec.clone()
-    };
+    /// Creates the target unit of a transfer, without slots and otherwise like the source. A target left by an earlier
+    /// attempt is reused.
+    async fn create(self) -> ApiResult<Progress> {
+        let Self {
+            ctx,
+            operation,
+            state,
+        } = self;
+        let transfer = recorded(state)?;
+        let name = transfer.target.as_str();
+        let now = ctx.cluster.now();
+        let source = ctx
+            .cluster
+            .require::<UnitSpec>(transfer.source.as_str())
+            .await?;
+        let origin = if transfer.is_split() {
+            DatabaseOrigin::Split
+        } else {
+            DatabaseOrigin::Upgrade
+        };
 
-    let mut target = Unit::new(name_of(name), spec.clone(), spec.initial_status(now))
-        .in_scope(&source.metadata.scope);
-    target.status.ownership = Some(Ownership::default());
-    if !transfer.is_split() {
-        target.status.password_generation = source.status.password_generation;
+        let existing = ctx.cluster.resources.get::<UnitSpec>(name).await?;
+        if let Some(target) = existing {
+            // The leftover of a failed attempt may have had another parent.
+            if target.status.link().is_none() {
+                lineage::record_transfer(ctx, &source, &target, origin)?;
+            }
+            return Ok(Progress::Done);
+        }
+
+        let home = transfer.home.clone();
+        let version = transfer.version.clone();
+        let spec = UnitSpec {
+            slots: Vec::new(),
+            port: None,
+            home,
+            version,
+            ..source.spec.clone()
+        };
+
+        let mut target = Unit::new(name_of(name), spec.clone(), spec.initial_status(now))
+            .in_scope(&source.metadata.scope);
+        target.status.ownership = Some(Ownership::default());
+        if !transfer.is_split() {
+            target.status.password_generation = source.status.password_generation;
+        }
+        target.metadata.uid = uuid::Uuid::new_v4().to_string();
+        target.metadata.created_at = Some(now);
+        target.metadata.labels.clone_from(&source.metadata.labels);
+        ctx.txn.save(&target)?;
+        lineage::record_transfer(ctx, &source, &target, origin)?;
+
+        operation
+            .status
+            .log("created", format!("{name} starts without slots"), now);
+        Ok(Progress::Done)
     }
-    target.metadata.uid = uuid::Uuid::new_v4().to_string();
-    target.metadata.created_at = Some(now);
-    target.metadata.labels.clone_from(&source.metadata.labels);
-    ctx.txn.save(&target)?;
-    lineage::record_transfer(ctx, &source, &target, origin)?;
 
-    operation
-        .status
-        .log("created", format!("{name} starts without slots"), now);
-    Ok(Progress::Done)
+    /// Waits until the new database accepts writes.
+    async fn open_target(self) -> ApiResult<Progress> {
+        let cluster = &self.ctx.cluster;
+        let transfer = recorded(self.state)?;
+        let id = if transfer.is_split() {
+            &transfer.target
+        } else {
+            &transfer.source
+        };
+
+        let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+        let command = TransferCommand::Confirm;
+        let progress = run_if_serving(cluster, self.operation, (id, &unit), command).await?;
+        if progress == Progress::Done {
+            let now = cluster.now();
+            let reason = format!("requests were held for {} ms", transfer.hold.release(now));
+            self.operation.status.log("released", reason, now);
+        }
+
+        Ok(progress)
+    }
+
+    /// After a split, removes the target's rows from the source. After an exchange, lets the shadow follow the unit.
+    async fn finish_source(self) -> ApiResult<Progress> {
+        let cluster = &self.ctx.cluster;
+        let transfer = recorded(self.state)?;
+        if !transfer.is_split() {
+            return follow(cluster, transfer, self.operation).await;
+        }
+
+        let id = &transfer.source;
+        let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+        run_if_serving(
+            cluster,
+            self.operation,
+            (id, &unit),
+            TransferCommand::CleanUp,
+        )
+        .await
+    }
+
+    /// After a split, removes the source's rows from the target. After an exchange, waits until all replicas run their
+    /// new versions.
+    async fn finish_target(self) -> ApiResult<Progress> {
+        let cluster = &self.ctx.cluster;
+        let transfer = &*recorded(self.state)?;
+        let Transfer { source, target, .. } = transfer;
+        let (id, command) = if transfer.is_split() {
+            (target, TransferCommand::CleanUp)
+        } else {
+            (source, TransferCommand::Confirm)
+        };
+
+        let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+        if !transfer.is_split() && unit.status.phase == Phase::Serving {
+            let shadow = cluster.require::<UnitSpec>(target.as_str()).await?;
+            if let Some(reason) = agents::missing_version(cluster, [&unit, &shadow]) {
+                return Ok(wait(self.operation, reason, cluster.now()));
+            }
+        }
+
+        let progress = run_if_serving(cluster, self.operation, (id, &unit), command).await?;
+        if progress == Progress::Done {
+            let reason = if transfer.is_split() {
+                format!(
+                    "{source} has slots {}, and {target} has {}",
+                    join(&transfer.kept),
+                    join(&transfer.slots)
+                )
+            } else {
+                let name = unit.name();
+                let shadow = name_of(target.as_str());
+                format!(
+                    "{name} serves; {shadow} keeps the other database until `dujiang db upgrade finalize {name}`"
+                )
+            };
+            self.operation
+                .status
+                .log("completed", reason, cluster.now());
+        }
+
+        Ok(progress)
+    }
 }
 
-/// Returns the address and location of the unit's primary, so that another unit can replicate or read from that
-/// primary. The passwords are left empty.
-pub(super) async fn publisher(cluster: &Cluster, unit: &Unit) -> ApiResult<Publisher> {
-    let status = &unit.status;
-    let placement = status.placement.get(&status.home);
-    let placement = placement.ok_or_else(|| rejected(format!("{} has no primary", unit.name())))?;
-    let host = cluster.require::<HostSpec>(placement.host.as_str()).await?;
-
-    Ok(Publisher {
-        unit: UnitId::new(unit.id()).map_err(ApiError::internal)?,
-        dc: status.home.clone(),
-        address: host.spec.socket(placement.port),
-        replication_password: Secret::default(),
-        maintenance_password: Secret::default(),
-    })
-}
-
-/// Runs one of the steps after a transfer's switch. Failures are retried and never undo the transfer, because the new
-/// database already owns the slots.
-async fn finish(
+/// Runs `command` on the unit's primary, and retries its failures. Waits while the unit does not serve.
+async fn run_if_serving(
     cluster: &Cluster,
-    step: TransferStep,
-    transfer: &Transfer,
     operation: &mut Operation,
+    (id, unit): (&UnitId, &Unit),
+    command: TransferCommand,
 ) -> ApiResult<Progress> {
-    // After an exchange, the source has the new database, and its shadow the old one.
-    let Transfer { source, target, .. } = transfer;
-    let (id, command) = match (step, transfer.is_split()) {
-        (TransferStep::FinishSource, true) => (source, TransferCommand::CleanUp),
-        (TransferStep::FinishTarget, true) => (target, TransferCommand::CleanUp),
-        (_, true) => (target, TransferCommand::Confirm),
-        (TransferStep::FinishSource, false) => return follow(cluster, transfer, operation).await,
-        (_, false) => (source, TransferCommand::Confirm),
-    };
-
-    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     if unit.status.phase != Phase::Serving {
         let reason = format!("{} is {}", unit.name(), unit.status.phase);
         return Ok(wait(operation, reason, cluster.now()));
     }
 
-    if step == TransferStep::FinishTarget && !transfer.is_split() {
-        let shadow = cluster.require::<UnitSpec>(target.as_str()).await?;
-        if let Some(reason) = agents::missing_version(cluster, [&unit, &shadow]) {
-            return Ok(wait(operation, reason, cluster.now()));
-        }
-    }
-
-    let progress = retry_on_primary(cluster, operation, id, command).await?;
-    if progress == Progress::Done && step == TransferStep::FinishTarget {
-        let reason = if transfer.is_split() {
-            format!(
-                "{source} has slots {}, and {target} has {}",
-                join(&transfer.kept),
-                join(&transfer.slots)
-            )
-        } else {
-            let name = unit.name();
-            let shadow = name_of(target.as_str());
-            format!(
-                "{name} serves; {shadow} keeps the other database until `dujiang db upgrade finalize {name}`"
-            )
-        };
-        operation.status.log("completed", reason, cluster.now());
-    }
-
-    Ok(progress)
+    retry_on_primary(cluster, operation, id, command).await
 }
 
 /// After a major upgrade or its rollback, makes the shadow unit, which now has the replaced database, replicate from
@@ -396,404 +439,4 @@ async fn follow(
 
     let command = TransferCommand::Follow(publisher(cluster, &unit).await?);
     retry_on_primary(cluster, operation, &transfer.target, command).await
-}
-
-/// One attempt at a step of a transfer, with the current records of the source unit and the target unit.
-struct Attempt<'a> {
-    ctx: &'a mut Context,
-    operation: &'a mut Operation,
-    transfer: &'a mut Transfer,
-    source: Unit,
-    target: Unit,
-}
-
-#[derive(Clone, Copy)]
-enum Side {
-    Source,
-    Target,
-}
-
-impl Attempt<'_> {
-    async fn run(&mut self, step: TransferStep) -> ApiResult<Progress> {
-        // Only the steps that hold requests run during a pause.
-        RequestHold::check(&self.operation.status).map_err(ApiError)?;
-        match step {
-            TransferStep::Link => return self.link(),
-            TransferStep::Drain => return self.drain(),
-            _ => {}
-        }
-
-        let retry = |reason| {
-            rejected(format!(
-                "{reason}; {} keeps its slots, so run the operation again",
-                self.source.name()
-            ))
-        };
-        handover::check_link(&self.source, &self.target).map_err(retry)?;
-
-        let (side, command) = match step {
-            TransferStep::Publish | TransferStep::Subscribe if !self.transfer.needs_copy => {
-                return Ok(Progress::Done);
-            }
-            TransferStep::PublishReverse
-            | TransferStep::SubscribeReverse
-            | TransferStep::Prepare
-                if self.transfer.is_split() =>
-            {
-                return Ok(Progress::Done);
-            }
-            TransferStep::Probe => return self.probe().await,
-            TransferStep::Publish => (Side::Source, TransferCommand::Publish),
-            TransferStep::Subscribe => (
-                Side::Target,
-                TransferCommand::Copy(self.publisher(Side::Source).await?),
-            ),
-            TransferStep::Copy => return self.wait_for_copy().await,
-            TransferStep::Compare => return self.compare().await,
-            TransferStep::BackUp => return self.back_up().await,
-            TransferStep::PublishReverse => (Side::Target, TransferCommand::Publish),
-            TransferStep::SubscribeReverse => (
-                Side::Source,
-                TransferCommand::PrepareReverse(self.publisher(Side::Target).await?),
-            ),
-            TransferStep::CatchUp => (
-                Side::Target,
-                TransferCommand::CatchUp(self.publisher(Side::Source).await?),
-            ),
-            TransferStep::Prepare => return self.prepare().await,
-            TransferStep::Hold => return self.hold(),
-            TransferStep::Seal => (Side::Source, TransferCommand::Seal),
-            TransferStep::TakeOver => {
-                let Transfer { slots, kept, .. } = &*self.transfer;
-                let split = self
-                    .transfer
-                    .is_split()
-                    .then(|| [slots.clone(), kept.clone()]);
-                let source = self.publisher(Side::Source).await?;
-                let token = self.operation.name().to_owned();
-
-                (
-                    Side::Target,
-                    TransferCommand::TakeOver {
-                        source,
-                        token,
-                        split,
-                    },
-                )
-            }
-            _ => return self.switch(),
-        };
-
-        Ok(self
-            .job::<()>(side, command)
-            .await?
-            .map_or(Progress::Waiting, |()| Progress::Done))
-    }
-
-    fn log(&mut self, name: &str, reason: String) -> Progress {
-        self.operation
-            .status
-            .log(name, reason, self.ctx.cluster.now());
-        Progress::Done
-    }
-
-    async fn job<T: DeserializeOwned>(
-        &mut self,
-        side: Side,
-        step: TransferCommand,
-    ) -> ApiResult<Option<T>> {
-        let unit = match side {
-            Side::Source => &self.source,
-            Side::Target => &self.target,
-        };
-        run_job(
-            &self.ctx.cluster,
-            self.operation,
-            (unit, &unit.status.home),
-            on_primary(unit, step),
-        )
-        .await
-    }
-
-    async fn publisher(&self, side: Side) -> ApiResult<Publisher> {
-        let unit = match side {
-            Side::Source => &self.source,
-            Side::Target => &self.target,
-        };
-        publisher(&self.ctx.cluster, unit).await
-    }
-
-    /// Returns the reason why the target unit cannot take over yet, or `None` if the target is ready. The target must
-    /// serve, and its commits must be as durable as the source's.
-    fn unready_target(&self) -> Option<String> {
-        let name = self.target.id();
-        let Unit { spec, status, .. } = &self.target;
-        let (replication, reason) = durability(spec, status);
-        let is_source_safe =
-            durability(&self.source.spec, &self.source.status).0 == ConditionStatus::True;
-        if status.phase == Phase::Serving {
-            let is_weaker = spec.durability == Durability::Synchronous
-                && is_source_safe
-                && replication != ConditionStatus::True;
-            is_weaker.then(|| format!("{name}: {reason}"))
-        } else {
-            let state = ObservedState::of(&self.ctx.cluster, &self.target);
-            let error = state
-                .fresh_report(&status.home)
-                .and_then(|report| report.error.as_ref());
-            Some(format!(
-                "{name} is {}{}",
-                status.phase,
-                error.map(|error| format!(": {error}")).unwrap_or_default()
-            ))
-        }
-    }
-
-    fn link(&mut self) -> ApiResult<Progress> {
-        check_may_link(&self.ctx.cluster, &self.source)?;
-
-        let cluster = &self.ctx.cluster;
-        let name = &self.transfer.target;
-        let version_of = |unit: &Unit| agents::current_report(cluster, unit)?.version;
-        let (running, version) = match (
-            self.unready_target(),
-            version_of(&self.source).zip(version_of(&self.target)),
-        ) {
-            (None, Some(versions)) if self.source.status.phase == Phase::Serving => versions,
-            (reason, _) => {
-                return Ok(wait(
-                    self.operation,
-                    reason.unwrap_or_else(|| "both primaries must serve".to_owned()),
-                    self.ctx.cluster.now(),
-                ));
-            }
-        };
-
-        let old = major_version(&running).map_err(rejected)?;
-        let new = major_version(&version).map_err(rejected)?;
-        let source = self.source.name();
-        if self.transfer.is_split() && old != new {
-            return Err(rejected(format!(
-                "{name} started on PostgreSQL {version}; pin {source} with `dujiang db upgrade {source} --to {running}` first"
-            )));
-        }
-
-        if !self.transfer.is_split() {
-            exchange::check(&self.source, &self.target).map_err(rejected)?;
-            let wanted = self.transfer.version.as_deref().map(major_version);
-            if old == new || wanted != Some(Ok(new)) {
-                return Err(rejected(format!(
-                    "{name} runs PostgreSQL {version}, from the files of an earlier unit; delete it, and run the operation again"
-                )));
-            }
-        }
-        self.transfer.major_versions = [old, new];
-
-        if self
-            .target
-            .status
-            .link()
-            .is_some_and(|link| link.peer != self.transfer.source)
-        {
-            return Err(rejected(format!("another operation has taken {name}")));
-        }
-
-        self.transfer.needs_copy = handover::check_link(&self.source, &self.target).is_err();
-        handover::link(&mut self.source.status, &self.transfer.target);
-        handover::link(&mut self.target.status, &self.transfer.source);
-        self.save_both()?;
-
-        let reason = format!("{} runs PostgreSQL {version}", self.target.name());
-        Ok(self.log("linked", reason))
-    }
-
-    /// Checks that a target from an earlier cutover still replicates from the source, and schedules a new copy if not.
-    /// Unchanged epochs are no proof, so the target must apply a new commit.
-    async fn probe(&mut self) -> ApiResult<Progress> {
-        if !self.transfer.needs_copy {
-            let command = TransferCommand::CatchUp(self.publisher(Side::Source).await?);
-            match self.job::<()>(Side::Target, command).await {
-                Ok(Some(())) => {}
-                Ok(None) => return Ok(Progress::Waiting),
-                Err(error) if error.0.code == Code::Rejected => {
-                    self.transfer.needs_copy = true;
-                    let now = self.ctx.cluster.now();
-                    self.operation.status.log("warning", error.0.detail, now);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-
-        let action = if self.transfer.needs_copy {
-            "copies the data of"
-        } else {
-            "has followed"
-        };
-        let reason = format!("{} {action} {}", self.target.name(), self.source.name());
-        Ok(self.log("replicating", reason))
-    }
-
-    async fn wait_for_copy(&mut self) -> ApiResult<Progress> {
-        Ok(
-            match self.job(Side::Target, TransferCommand::Progress).await? {
-                Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
-                Some(CopyProgress { ready, tables }) => {
-                    tasks::repeat(&self.ctx.cluster, self.operation).await?;
-
-                    // Tenths keep the event log short.
-                    wait(
-                        self.operation,
-                        format!(
-                            "{} % of {tables} tables are copied",
-                            ready * 10 / tables * 10
-                        ),
-                        self.ctx.cluster.now(),
-                    )
-                }
-                None => Progress::Waiting,
-            },
-        )
-    }
-
-    async fn compare(&mut self) -> ApiResult<Progress> {
-        check_target_packages(&self.ctx.cluster, &self.source, &self.target)?;
-
-        let command = TransferCommand::Compare(self.publisher(Side::Source).await?);
-        let Some(rows) = self.job::<u64>(Side::Target, command).await? else {
-            return Ok(Progress::Waiting);
-        };
-
-        self.transfer.rows_compared = Some(rows);
-        Ok(self.log(
-            "compared",
-            format!("the schemas and {rows} rows are equal; statistics are gathered"),
-        ))
-    }
-
-    /// Takes a full backup of a newly copied target before the cutover, so that the target can be restored from its
-    /// first own commit on. Skipped if the unit has no repository.
-    async fn back_up(&mut self) -> ApiResult<Progress> {
-        let cluster = &self.ctx.cluster;
-        let unit = &self.target;
-        if !self.transfer.needs_copy
-            || cluster
-                .resources
-                .get::<BackupRepositorySpec>(unit.spec.repository())
-                .await?
-                .is_none()
-        {
-            return Ok(Progress::Done);
-        }
-
-        Ok(
-            match run_job(
-                cluster,
-                self.operation,
-                (unit, &unit.status.home),
-                Command::Backup { full: true },
-            )
-            .await?
-            {
-                Some(BackupSet { label, .. }) => self.log(
-                    "backed up",
-                    format!("{} has the backup {label}", self.target.name()),
-                ),
-                None => Progress::Waiting,
-            },
-        )
-    }
-
-    /// Prepares the reporting replicas of both units, one at a time, for the cutover of a major upgrade, in which the
-    /// units trade databases. Each primary comes before its standbys, because a standby's restartpoint needs the
-    /// primary's checkpoint.
-    async fn prepare(&mut self) -> ApiResult<Progress> {
-        let cluster = &self.ctx.cluster;
-        let mut replicas = Vec::new();
-        for unit in [&self.source, &self.target] {
-            let home = &unit.status.home;
-            let mut reports = agents::view(cluster, unit).replicas;
-            reports.retain(|dc, report| dc != home && report.version.is_some());
-
-            replicas.push((unit, home.clone()));
-            replicas.extend(reports.into_keys().map(|dc| (unit, dc)));
-        }
-
-        while let Some((unit, dc)) = replicas.get(self.transfer.prepared) {
-            let label = format!("prepare {}", unit.id());
-            let command = Command::PrepareExchange;
-            let state =
-                agents::poll::<()>(cluster, self.operation, &label, (*unit, dc), command).await?;
-            match state {
-                Poll::Done(()) => self.transfer.prepared += 1,
-                Poll::Running => return Ok(Progress::Waiting),
-                Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, cluster.now())),
-            }
-        }
-
-        Ok(Progress::Done)
-    }
-
-    fn hold(&mut self) -> ApiResult<Progress> {
-        if let Some(reason) = self.unready_target() {
-            return Err(rejected(reason));
-        }
-
-        self.transfer.hold = RequestHold::begin(&self.operation.status);
-        handover::hold(&mut self.source.status, self.ctx.cluster.now());
-        self.ctx.txn.save(&self.source)?;
-        Ok(self.log(
-            "holding",
-            format!("gateways hold the requests for {}", self.source.name()),
-        ))
-    }
-
-    /// Waits until no request to the source unit is in flight at any gateway. The unit's controller does the draining,
-    /// as it does for a move. Fails if the controller has ended the cutover.
-    fn drain(&mut self) -> ApiResult<Progress> {
-        match CutoverStage::of(&self.source.status) {
-            Some(CutoverStage::Draining) => Ok(Progress::Waiting),
-            Some(CutoverStage::Sealing) => {
-                Ok(self.log("sealing", "no request is in flight".to_owned()))
-            }
-            None => Err(rejected(&self.source.status.reason)),
-        }
-    }
-
-    fn switch(&mut self) -> ApiResult<Progress> {
-        let now = self.ctx.cluster.now();
-        let is_exchange = !self.transfer.is_split();
-        let Self {
-            source,
-            target,
-            transfer,
-            ..
-        } = self;
-
-        let reason = if is_exchange {
-            exchange::commit(source, target, transfer.major_versions, now).map_err(rejected)?;
-            let [old, new] = transfer.major_versions;
-            format!(
-                "{} runs PostgreSQL {new} from epoch {} on, with the last commit of PostgreSQL {old}",
-                source.name(),
-                source.status.epoch
-            )
-        } else {
-            handover::commit(source, target, &transfer.slots, now).map_err(rejected)?;
-            format!(
-                "{} has the last commit of {}, and owns slots {}",
-                target.name(),
-                source.name(),
-                join(&transfer.slots)
-            )
-        };
-
-        self.save_both()?;
-        lineage::record_cutover(self.ctx, &self.source, &self.target, is_exchange)?;
-        Ok(self.log("switched", reason))
-    }
-
-    fn save_both(&mut self) -> ApiResult<()> {
-        self.ctx.txn.save(&self.source)?;
-        Ok(self.ctx.txn.save(&self.target)?)
-    }
 }

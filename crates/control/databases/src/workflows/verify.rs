@@ -81,6 +81,7 @@ impl Workflow for VerifyWorkflow {
         Ok(Admission::harmless(format!("test restore of {units}")))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &VerifyBackup,
@@ -88,36 +89,34 @@ impl Workflow for VerifyWorkflow {
         operation: &mut Operation,
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
-        if step == VerifyStep::Plan {
-            let request = validate(&ctx.cluster, &params.database).await?;
-            Box::pin(delete_leftovers(&ctx.cluster, &request.units)).await;
-            return Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned(), state))
-                .await;
-        }
-
-        let mut attempt = Attempt::resume(ctx, operation, state)?;
-        if let Some(unit) = changed_unit(&attempt)? {
-            let reason = format!(
-                "{} was split, upgraded or restored during the test; repeat it",
-                unit.name()
-            );
-            let status = &mut attempt.operation.status;
-            status.abort.get_or_insert(reason);
-            status
-                .cancelled_by
-                .get_or_insert_with(|| "controller".to_owned());
+        if step != VerifyStep::Plan
+            && cancel_if_changed(&mut Attempt::resume(ctx, operation, state)?)?
+        {
             return Ok(Progress::Waiting);
         }
 
         match step {
-            VerifyStep::Plan | VerifyStep::Restore => Box::pin(attempt.restore()).await,
-            VerifyStep::Open => Box::pin(attempt.open()).await,
-            VerifyStep::CheckIntegrity => Box::pin(attempt.check_integrity()).await,
-            VerifyStep::Prepare => Box::pin(attempt.prepare(true)).await,
-            VerifyStep::Reconcile => Box::pin(attempt.reconcile()).await,
-            VerifyStep::Check => Box::pin(attempt.check()).await,
-            VerifyStep::Discard => Ok(Box::pin(attempt.discard()).await),
-            VerifyStep::Record => Box::pin(mark_verified(&mut attempt)).await,
+            VerifyStep::Plan => Box::pin(plan(ctx, params, operation, state)).await,
+            VerifyStep::Restore => {
+                Box::pin(Attempt::resume(ctx, operation, state)?.restore()).await
+            }
+            VerifyStep::Open => Box::pin(Attempt::resume(ctx, operation, state)?.open()).await,
+            VerifyStep::CheckIntegrity => {
+                Box::pin(Attempt::resume(ctx, operation, state)?.check_integrity()).await
+            }
+            VerifyStep::Prepare => {
+                Box::pin(Attempt::resume(ctx, operation, state)?.prepare(true)).await
+            }
+            VerifyStep::Reconcile => {
+                Box::pin(Attempt::resume(ctx, operation, state)?.reconcile()).await
+            }
+            VerifyStep::Check => Box::pin(Attempt::resume(ctx, operation, state)?.check()).await,
+            VerifyStep::Discard => {
+                Ok(Box::pin(Attempt::resume(ctx, operation, state)?.discard()).await)
+            }
+            VerifyStep::Record => {
+                Box::pin(mark_verified(&mut Attempt::resume(ctx, operation, state)?)).await
+            }
         }
     }
 
@@ -238,4 +237,33 @@ async fn mark_verified(attempt: &mut Attempt<'_>) -> ApiResult<Progress> {
         "the test restore has succeeded, but the repository is damaged: {}; follow the runbook BackupDamaged",
         findings.join("; ")
     )))
+}
+
+async fn plan(
+    ctx: &mut Context,
+    params: &VerifyBackup,
+    operation: &mut Operation,
+    state: &mut Option<RestoreState>,
+) -> ApiResult<Progress> {
+    let request = validate(&ctx.cluster, &params.database).await?;
+    Box::pin(delete_leftovers(&ctx.cluster, &request.units)).await;
+    Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned(), state)).await
+}
+
+/// Cancels the test if one of its units has changed. Returns whether the test is cancelled.
+fn cancel_if_changed(attempt: &mut Attempt<'_>) -> ApiResult<bool> {
+    let Some(unit) = changed_unit(attempt)? else {
+        return Ok(false);
+    };
+
+    let reason = format!(
+        "{} was split, upgraded or restored during the test; repeat it",
+        unit.name()
+    );
+    let status = &mut attempt.operation.status;
+    status.abort.get_or_insert(reason);
+    status
+        .cancelled_by
+        .get_or_insert_with(|| "controller".to_owned());
+    Ok(true)
 }

@@ -72,6 +72,7 @@ impl Workflow for ForcePromoteWorkflow {
         assess(&ctx.cluster, &unit, params)
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &ForcePromote,
@@ -79,47 +80,10 @@ impl Workflow for ForcePromoteWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        if step == CutoverStep::Cutover {
-            return Ok(Progress::Waiting);
+        match step {
+            CutoverStep::Start => start(ctx, params, operation).await,
+            CutoverStep::Cutover => Ok(Progress::Waiting),
         }
-
-        let mut unit = ctx.lock_unit(&params.unit).await?;
-        let risk = assess(&ctx.cluster, &unit, params)?;
-        if let Some(id) = &unit.status.operation
-            && let Some(mut blocked) = ctx
-                .cluster
-                .resources
-                .get::<OperationSpec>(id.as_str())
-                .await?
-        {
-            let reason = format!("superseded by the forced promotion {}", operation.name());
-            blocked.status.events.push(waiver_event(
-                "superseded",
-                reason,
-                &unit,
-                &risk,
-                ctx.cluster.now(),
-            ));
-            blocked.status.set_state(OperationState::Failed);
-            ctx.txn.save(&blocked)?;
-        }
-
-        let reason = format!("{} will be promoted without proof", params.to);
-        operation.status.events.push(waiver_event(
-            "forced",
-            reason,
-            &unit,
-            &risk,
-            ctx.cluster.now(),
-        ));
-        unit.status = force(
-            &unit,
-            &params.to,
-            OperationId::new(operation.name()).map_err(rejected)?,
-        );
-        ctx.txn.save(&unit)?;
-
-        Ok(Progress::Done)
     }
 }
 
@@ -156,4 +120,48 @@ pub(super) fn assess(
     };
 
     Ok(waiver(summary, loss))
+}
+
+async fn start(
+    ctx: &mut Context,
+    params: &ForcePromote,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let mut unit = ctx.lock_unit(&params.unit).await?;
+    let risk = assess(&ctx.cluster, &unit, params)?;
+    if let Some(id) = &unit.status.operation
+        && let Some(mut blocked) = ctx
+            .cluster
+            .resources
+            .get::<OperationSpec>(id.as_str())
+            .await?
+    {
+        let reason = format!("superseded by the forced promotion {}", operation.name());
+        blocked.status.events.push(waiver_event(
+            "superseded",
+            reason,
+            &unit,
+            &risk,
+            ctx.cluster.now(),
+        ));
+        blocked.status.set_state(OperationState::Failed);
+        ctx.txn.save(&blocked)?;
+    }
+
+    let reason = format!("{} will be promoted without proof", params.to);
+    operation.status.events.push(waiver_event(
+        "forced",
+        reason,
+        &unit,
+        &risk,
+        ctx.cluster.now(),
+    ));
+    unit.status = force(
+        &unit,
+        &params.to,
+        OperationId::new(operation.name()).map_err(rejected)?,
+    );
+    ctx.txn.save(&unit)?;
+
+    Ok(Progress::Done)
 }

@@ -85,6 +85,7 @@ impl Workflow for MoveWorkflow {
         Ok(Admission::harmless(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &Move,
@@ -92,47 +93,10 @@ impl Workflow for MoveWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        if step == CutoverStep::Cutover
-            || !Box::pin(prepare(&ctx.cluster, params, operation)).await?
-        {
-            return Ok(Progress::Waiting);
+        match step {
+            CutoverStep::Start => start(ctx, params, operation).await,
+            CutoverStep::Cutover => Ok(Progress::Waiting),
         }
-
-        // Decide on a copy of the controller's state and commit by revision check, so that a failover never waits for this.
-        let mut unit = ctx
-            .cluster
-            .require::<UnitSpec>(params.unit.as_str())
-            .await?;
-        if unit.status.phase != Phase::Serving {
-            return Ok(Progress::Waiting);
-        }
-
-        let mut state = ctx.cluster.unit(&params.unit).controller_state();
-        let decision = decide(
-            &ObservedState::of(&ctx.cluster, &unit).view(&unit, Some(operation)),
-            &mut state,
-        );
-
-        // Any other transition takes precedence and is left to the controller.
-        let Decision::Change(change) = decision else {
-            return Ok(Progress::Waiting);
-        };
-
-        let Some(effect) = change
-            .operations
-            .iter()
-            .find(|effect| effect.id.as_str() == operation.name())
-        else {
-            return Ok(Progress::Waiting);
-        };
-
-        effect.apply(operation);
-        if unit.status != change.status {
-            unit.status = change.status;
-            ctx.txn.save(&unit)?;
-        }
-
-        Ok(Progress::Done)
     }
 }
 
@@ -206,4 +170,46 @@ fn is_move_drill(operation: &Operation, unit: &UnitId) -> bool {
             .spec
             .parse()
             .is_some_and(|drill: Drill| drill.moves.is_some() && drill.object == unit.as_str())
+}
+
+async fn start(ctx: &mut Context, params: &Move, operation: &mut Operation) -> ApiResult<Progress> {
+    if !Box::pin(prepare(&ctx.cluster, params, operation)).await? {
+        return Ok(Progress::Waiting);
+    }
+
+    // Decide on a copy of the controller's state and commit by revision check, so that a failover never waits for this.
+    let mut unit = ctx
+        .cluster
+        .require::<UnitSpec>(params.unit.as_str())
+        .await?;
+    if unit.status.phase != Phase::Serving {
+        return Ok(Progress::Waiting);
+    }
+
+    let mut state = ctx.cluster.unit(&params.unit).controller_state();
+    let decision = decide(
+        &ObservedState::of(&ctx.cluster, &unit).view(&unit, Some(operation)),
+        &mut state,
+    );
+
+    // Any other transition takes precedence and is left to the controller.
+    let Decision::Change(change) = decision else {
+        return Ok(Progress::Waiting);
+    };
+
+    let Some(effect) = change
+        .operations
+        .iter()
+        .find(|effect| effect.id.as_str() == operation.name())
+    else {
+        return Ok(Progress::Waiting);
+    };
+
+    effect.apply(operation);
+    if unit.status != change.status {
+        unit.status = change.status;
+        ctx.txn.save(&unit)?;
+    }
+
+    Ok(Progress::Done)
 }

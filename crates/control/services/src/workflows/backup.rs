@@ -6,6 +6,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::service::{BackupService, Service};
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
+use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
@@ -62,6 +63,7 @@ impl Workflow for BackupWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &BackupService,
@@ -69,33 +71,10 @@ impl Workflow for BackupWorkflow {
         operation: &mut Operation,
         state: &mut BackupState,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        if step == BackupStep::Expire {
-            if state.expired.is_empty() {
-                return Ok(Progress::Done);
-            }
-
-            let action = MemberAction::Forget(state.expired.clone());
-            return match task::poll(cluster, operation, &params.service, action).await? {
-                Outcome::Running => Ok(Progress::Waiting),
-                Outcome::Succeeded(_) => Ok(Progress::Done),
-                Outcome::Failed(cause) => Err(rejected(cause)),
-            };
+        match step {
+            BackupStep::BackUp => back_up(ctx, params, operation, state).await,
+            BackupStep::Expire => expire(&ctx.cluster, params, operation, state).await,
         }
-
-        let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
-            return Ok(Progress::Waiting);
-        };
-        let oldest =
-            cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
-        let backups = &mut service.status.backups;
-        state.backup = backups.last().cloned();
-        state.expired = backups
-            .extract_if(.., |backup| backup.time < oldest)
-            .collect();
-
-        ctx.txn.save(&service)?;
-        Ok(Progress::Done)
     }
 }
 
@@ -130,4 +109,42 @@ pub(super) async fn take_backup(
             Ok(Some(service))
         }
     }
+}
+
+async fn back_up(
+    ctx: &mut Context,
+    params: &BackupService,
+    operation: &mut Operation,
+    state: &mut BackupState,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster.clone();
+    let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
+        return Ok(Progress::Waiting);
+    };
+    let oldest =
+        cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
+    let backups = &mut service.status.backups;
+    state.backup = backups.last().cloned();
+    state.expired = backups
+        .extract_if(.., |backup| backup.time < oldest)
+        .collect();
+
+    ctx.txn.save(&service)?;
+    Ok(Progress::Done)
+}
+
+async fn expire(
+    cluster: &Cluster,
+    params: &BackupService,
+    operation: &mut Operation,
+    state: &BackupState,
+) -> ApiResult<Progress> {
+    if state.expired.is_empty() {
+        return Ok(Progress::Done);
+    }
+
+    let action = MemberAction::Forget(state.expired.clone());
+    task::poll(cluster, operation, &params.service, action)
+        .await?
+        .progress()
 }

@@ -57,6 +57,7 @@ impl Workflow for BackupCacheWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &BackupCache,
@@ -64,35 +65,11 @@ impl Workflow for BackupCacheWorkflow {
         operation: &mut Operation,
         state: &mut BackupState,
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        let mut cache = require_cache(cluster, &params.application).await?;
-        if step == BackupStep::Expire {
-            if state.expired.is_empty() {
-                return Ok(Progress::Done);
-            }
-
-            let action = MemberAction::Forget(state.expired.clone());
-            return match poll(cluster, operation, &cache, action, None).await? {
-                Outcome::Running => Ok(Progress::Waiting),
-                Outcome::Succeeded(_) => Ok(Progress::Done),
-                Outcome::Failed(cause) => Err(rejected(cause)),
-            };
+        let cache = require_cache(&ctx.cluster, &params.application).await?;
+        match step {
+            BackupStep::BackUp => back_up(ctx, cache, operation, state).await,
+            BackupStep::Expire => expire(&ctx.cluster, &cache, operation, state).await,
         }
-
-        let Some(backup) = take_backup(cluster, &mut cache, operation).await? else {
-            return Ok(Progress::Waiting);
-        };
-        let oldest =
-            cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
-        let backups = &mut cache.status.backups;
-        state.expired = backups
-            .extract_if(.., |backup| backup.time < oldest)
-            .collect();
-        state.backup = Some(backup.clone());
-        backups.push(backup);
-
-        ctx.txn.save(&cache)?;
-        Ok(Progress::Done)
     }
 }
 
@@ -139,6 +116,7 @@ impl Workflow for RestoreCacheWorkflow {
         }))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RestoreCache,
@@ -146,37 +124,15 @@ impl Workflow for RestoreCacheWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        let cluster = &ctx.cluster.clone();
-        let mut cache = require_cache(cluster, &params.application).await?;
-        let (backup, record) = find_backup(cluster, &cache, &params.backup)?;
+        let cache = require_cache(&ctx.cluster, &params.application).await?;
+        let (backup, record) = find_backup(&ctx.cluster, &cache, &params.backup)?;
         let source_uid = record.map(|record| record.spec.uid);
 
-        let (action, event) = match step {
-            RestoreStep::Verify => (MemberAction::Verify(backup), "verified"),
-            RestoreStep::SaveCurrent => return save_current(ctx, params, cache, operation).await,
-            RestoreStep::Restore => (MemberAction::Restore(backup), "completed"),
-        };
-        if step == RestoreStep::Restore && !cache.status.is_incomplete {
-            cache.status.is_incomplete = true;
-            cache = cluster.save(cache).await?;
+        match step {
+            RestoreStep::Verify => verify(&ctx.cluster, cache, backup, source_uid, operation).await,
+            RestoreStep::SaveCurrent => save_current(ctx, params, cache, operation).await,
+            RestoreStep::Restore => restore(ctx, cache, backup, source_uid, operation).await,
         }
-
-        match poll(cluster, operation, &cache, action, source_uid).await? {
-            Outcome::Running => return Ok(Progress::Waiting),
-            Outcome::Succeeded(outcome) => {
-                operation.status.log(event, outcome.summary, cluster.now());
-                if step == RestoreStep::Restore {
-                    cache.status.is_incomplete = false;
-                    ctx.txn.save(&cache)?;
-                }
-            }
-            Outcome::Failed(cause) if step == RestoreStep::Verify => {
-                return Err(backup_failure(cluster, cache, cause).await);
-            }
-            // There is nothing to undo. The cache stays locked until a restore succeeds.
-            Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
-        }
-        Ok(Progress::Done)
     }
 }
 
@@ -362,4 +318,92 @@ async fn backup_failure(cluster: &Cluster, mut cache: Cache, cause: String) -> A
         }
     }
     rejected(cause)
+}
+
+async fn back_up(
+    ctx: &mut Context,
+    mut cache: Cache,
+    operation: &mut Operation,
+    state: &mut BackupState,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster.clone();
+    let Some(backup) = take_backup(cluster, &mut cache, operation).await? else {
+        return Ok(Progress::Waiting);
+    };
+    let oldest =
+        cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
+    let backups = &mut cache.status.backups;
+    state.expired = backups
+        .extract_if(.., |backup| backup.time < oldest)
+        .collect();
+    state.backup = Some(backup.clone());
+    backups.push(backup);
+
+    ctx.txn.save(&cache)?;
+    Ok(Progress::Done)
+}
+
+async fn expire(
+    cluster: &Cluster,
+    cache: &Cache,
+    operation: &mut Operation,
+    state: &BackupState,
+) -> ApiResult<Progress> {
+    if state.expired.is_empty() {
+        return Ok(Progress::Done);
+    }
+
+    let action = MemberAction::Forget(state.expired.clone());
+    poll(cluster, operation, cache, action, None)
+        .await?
+        .progress()
+}
+
+async fn verify(
+    cluster: &Cluster,
+    cache: Cache,
+    backup: FileBackup,
+    source_uid: Option<String>,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let action = MemberAction::Verify(backup);
+    match poll(cluster, operation, &cache, action, source_uid).await? {
+        Outcome::Running => Ok(Progress::Waiting),
+        Outcome::Succeeded(outcome) => {
+            operation
+                .status
+                .log("verified", outcome.summary, cluster.now());
+            Ok(Progress::Done)
+        }
+        Outcome::Failed(cause) => Err(backup_failure(cluster, cache, cause).await),
+    }
+}
+
+async fn restore(
+    ctx: &mut Context,
+    mut cache: Cache,
+    backup: FileBackup,
+    source_uid: Option<String>,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    if !cache.status.is_incomplete {
+        cache.status.is_incomplete = true;
+        cache = cluster.save(cache).await?;
+    }
+
+    let action = MemberAction::Restore(backup);
+    match poll(cluster, operation, &cache, action, source_uid).await? {
+        Outcome::Running => return Ok(Progress::Waiting),
+        Outcome::Succeeded(outcome) => {
+            operation
+                .status
+                .log("completed", outcome.summary, cluster.now());
+            cache.status.is_incomplete = false;
+            ctx.txn.save(&cache)?;
+        }
+        // There is nothing to undo. The cache stays locked until a restore succeeds.
+        Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
+    }
+    Ok(Progress::Done)
 }

@@ -53,6 +53,7 @@ impl Workflow for RecoverWorkflow {
         Ok(Admission::new(statement(&ctx.cluster, &selection)).approval(APPROVAL_TTL))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RecoverMembers,
@@ -60,50 +61,16 @@ impl Workflow for RecoverWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        let now = ctx.cluster.now();
         let selection = Selection::load(&ctx.cluster, &params.application, &params.dc).await?;
         let set = selection.application.status.members.as_ref();
         let last_number = set
             .and_then(|set| set.recovery)
             .map_or(0, |recovery| recovery.number);
 
-        if step == RecoverStep::AcceptLoss {
-            check_survivor(&selection)?;
-            operation
-                .status
-                .log("loss-accepted", statement(&ctx.cluster, &selection), now);
-
-            let mut application = selection.application.clone();
-            for (index, _) in selection.others() {
-                application.status.replace_member(index);
-            }
-            if let Some(set) = &mut application.status.members {
-                set.recovery = Some(MemberRecovery {
-                    number: last_number + 1,
-                    survivor: selection.index,
-                });
-            }
-            ctx.txn.save(&application)?;
-            return Ok(Progress::Done);
+        match step {
+            RecoverStep::AcceptLoss => accept_loss(ctx, &selection, last_number + 1, operation),
+            RecoverStep::Start => Ok(await_start(ctx, &selection, last_number, operation)),
         }
-
-        let survivor = selection.member();
-        let has_restarted = survivor
-            .report()
-            .is_some_and(|report| report.recovery == last_number);
-        if !(has_restarted && survivor.is_ready()) {
-            return Ok(wait(
-                operation,
-                format!("{}: {}", survivor.name, survivor.reason()),
-                now,
-            ));
-        }
-        operation.status.log(
-            "completed",
-            format!("{} accepts writes", survivor.name),
-            now,
-        );
-        Ok(Progress::Done)
     }
 }
 
@@ -155,4 +122,59 @@ fn statement(cluster: &Cluster, selection: &Selection) -> String {
         survivor.name,
         survivor.position()
     )
+}
+
+/// Replaces all members but the selected survivor, in the recovery `number`.
+fn accept_loss(
+    ctx: &mut Context,
+    selection: &Selection,
+    number: u32,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    check_survivor(selection)?;
+    operation.status.log(
+        "loss-accepted",
+        statement(&ctx.cluster, selection),
+        ctx.cluster.now(),
+    );
+
+    let mut application = selection.application.clone();
+    for (index, _) in selection.others() {
+        application.status.replace_member(index);
+    }
+    if let Some(set) = &mut application.status.members {
+        set.recovery = Some(MemberRecovery {
+            number,
+            survivor: selection.index,
+        });
+    }
+    ctx.txn.save(&application)?;
+    Ok(Progress::Done)
+}
+
+/// Waits until the survivor accepts writes after the recovery `number`.
+fn await_start(
+    ctx: &Context,
+    selection: &Selection,
+    number: u32,
+    operation: &mut Operation,
+) -> Progress {
+    let now = ctx.cluster.now();
+    let survivor = selection.member();
+    let has_restarted = survivor
+        .report()
+        .is_some_and(|report| report.recovery == number);
+    if !(has_restarted && survivor.is_ready()) {
+        return wait(
+            operation,
+            format!("{}: {}", survivor.name, survivor.reason()),
+            now,
+        );
+    }
+    operation.status.log(
+        "completed",
+        format!("{} accepts writes", survivor.name),
+        now,
+    );
+    Progress::Done
 }

@@ -125,6 +125,7 @@ impl Workflow for ReplaceWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &ReplaceMember,
@@ -132,27 +133,31 @@ impl Workflow for ReplaceWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        let now = ctx.cluster.now();
         let mut selection = Selection::load(&ctx.cluster, &params.application, &params.dc).await?;
-
-        if step == ReplaceStep::Replace {
-            selection.check_redundancy()?;
-            selection.application.status.replace_member(selection.index);
-            ctx.txn.save(&selection.application)?;
-            return Ok(Progress::Done);
+        match step {
+            ReplaceStep::Replace => {
+                selection.check_redundancy()?;
+                selection.application.status.replace_member(selection.index);
+                ctx.txn.save(&selection.application)?;
+                Ok(Progress::Done)
+            }
+            ReplaceStep::CatchUp => Ok(await_catch_up(ctx, &selection, operation)),
         }
-
-        let member = selection.member();
-        if !member.is_synced() {
-            return Ok(wait(
-                operation,
-                format!("{}: {}", member.name, member.reason()),
-                now,
-            ));
-        }
-        operation
-            .status
-            .log("completed", format!("{} has caught up", member.name), now);
-        Ok(Progress::Done)
     }
+}
+
+fn await_catch_up(ctx: &Context, selection: &Selection, operation: &mut Operation) -> Progress {
+    let now = ctx.cluster.now();
+    let member = selection.member();
+    if !member.is_synced() {
+        return wait(
+            operation,
+            format!("{}: {}", member.name, member.reason()),
+            now,
+        );
+    }
+    operation
+        .status
+        .log("completed", format!("{} has caught up", member.name), now);
+    Progress::Done
 }

@@ -86,6 +86,7 @@ impl Workflow for RestoreWorkflow {
         }))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RestoreService,
@@ -93,32 +94,11 @@ impl Workflow for RestoreWorkflow {
         operation: &mut Operation,
         (): &mut (),
     ) -> ApiResult<Progress> {
-        if step == RestoreStep::SaveCurrent {
-            return save_current(ctx, params, operation).await;
+        match step {
+            RestoreStep::Verify => verify(&ctx.cluster, params, operation).await,
+            RestoreStep::SaveCurrent => save_current(ctx, params, operation).await,
+            RestoreStep::Restore => restore(&ctx.cluster, params, operation).await,
         }
-
-        let cluster = &ctx.cluster;
-        let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-        let (backup, record) = find_backup(cluster, &service, &params.backup)?;
-        let source_uid = record.map(|record| record.spec.uid);
-        let (action, event) = if step == RestoreStep::Verify {
-            (MemberAction::Verify(backup), "verified")
-        } else {
-            (MemberAction::Restore(backup), "completed")
-        };
-
-        match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
-            Outcome::Running => return Ok(Progress::Waiting),
-            Outcome::Succeeded(outcome) => {
-                operation.status.log(event, outcome.summary, cluster.now());
-            }
-            Outcome::Failed(cause) if step == RestoreStep::Verify => {
-                return Err(task::backup_failure(cluster, service, cause).await);
-            }
-            // There is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
-            Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
-        }
-        Ok(Progress::Done)
     }
 }
 
@@ -193,5 +173,50 @@ async fn save_current(
         operation.status.log("saved", reason, ctx.cluster.now());
     }
     ctx.txn.save(&service)?;
+    Ok(Progress::Done)
+}
+
+async fn verify(
+    cluster: &Cluster,
+    params: &RestoreService,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
+    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
+    let source_uid = record.map(|record| record.spec.uid);
+
+    let action = MemberAction::Verify(backup);
+    match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
+        Outcome::Running => Ok(Progress::Waiting),
+        Outcome::Succeeded(outcome) => {
+            operation
+                .status
+                .log("verified", outcome.summary, cluster.now());
+            Ok(Progress::Done)
+        }
+        Outcome::Failed(cause) => Err(task::backup_failure(cluster, service, cause).await),
+    }
+}
+
+async fn restore(
+    cluster: &Cluster,
+    params: &RestoreService,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
+    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
+    let source_uid = record.map(|record| record.spec.uid);
+
+    let action = MemberAction::Restore(backup);
+    match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
+        Outcome::Running => return Ok(Progress::Waiting),
+        Outcome::Succeeded(outcome) => {
+            operation
+                .status
+                .log("completed", outcome.summary, cluster.now());
+        }
+        // There is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
+        Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
+    }
     Ok(Progress::Done)
 }

@@ -15,6 +15,7 @@ use dujiang_databases::file_backups;
 use dujiang_hosts::tasks;
 use dujiang_types::versioned_secret::VersionedSecret;
 use dujiang_types::{AppId, HostId};
+use dujiang_workflow::Progress;
 use jiff::SignedDuration;
 
 use crate::observation::{ObservedMember, observe};
@@ -56,6 +57,17 @@ pub(super) enum Outcome {
     Running,
     Succeeded(MemberOutcome),
     Failed(String),
+}
+
+impl Outcome {
+    /// The result of a step that only waits for the task. The task's failure fails the step.
+    pub(super) fn progress(self) -> ApiResult<Progress> {
+        match self {
+            Self::Running => Ok(Progress::Waiting),
+            Self::Succeeded(_) => Ok(Progress::Done),
+            Self::Failed(cause) => Err(rejected(cause)),
+        }
+    }
 }
 
 /// Starts or polls the task that performs `action` for the operation's current step. The task never changes its host,
