@@ -28,7 +28,7 @@ use crate::replica::handle::ReplicaHandle;
 use crate::runners::Builds;
 use crate::singleton::leases::SingletonLeases;
 
-/// The handles through which the agent's concurrent loops reach each other. Each subject owns the type of its field.
+/// The handles through which the agent's concurrent loops reach each other.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) options: Options,

@@ -1,4 +1,4 @@
-//! Runs the host's gateway, telemetry process and application instances.
+//! Makes the host's gateways, telemetry process, caches and application instances match the assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

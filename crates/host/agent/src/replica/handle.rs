@@ -25,7 +25,7 @@ use crate::assignment::ResourceCache;
 /// detected. The alert `ConfigurationDrift` fires for the same time.
 const DRIFT_REPORTED: SignedDuration = SignedDuration::from_hours(1);
 
-/// The state of one replica that its task shares with the agent's reporter and HTTP server: the latest observation, the
+/// The state of one replica that its driver shares with the agent's reporter and HTTP server: the latest observation, the
 /// lease, and the promises given to peers.
 #[derive(Debug)]
 pub(crate) struct ReplicaHandle {
@@ -43,7 +43,7 @@ pub(crate) struct ReplicaHandle {
     declined_move: Mutex<Option<OperationId>>,
     /// The replica's current lease. On a primary, this is only a lease that the guard has accepted.
     lease: Mutex<Option<HeldLease>>,
-    /// Wakes the task of a standby that has received the lease for its promotion.
+    /// Wakes the driver of a standby that has received the lease for its promotion.
     pub(crate) granted: Notify,
     /// Set when a recovery drill kills the replica. The replica's driver then ends, instead of restarting PostgreSQL.
     pub(crate) is_abandoned: AtomicBool,
@@ -51,7 +51,7 @@ pub(crate) struct ReplicaHandle {
     replica: OnceLock<(Weak<Replica>, Weak<Maintenance>)>,
 }
 
-/// The latest observation of a replica, which its task publishes for the reporter.
+/// The latest observation of a replica, which its driver publishes for the reporter.
 #[derive(Debug, Default)]
 pub(crate) struct Observation {
     /// Whether the replica's driver has tried at least once to observe the replica.
@@ -104,7 +104,7 @@ impl ReplicaHandle {
 
     /// Publishes the opened replica for metrics, drift reports and jobs.
     pub(crate) fn set_replica(&self, replica: &Arc<Replica>, maintenance: &Arc<Maintenance>) {
-        // Each task calls this once.
+        // Each driver calls this once.
         let _ = self
             .replica
             .set((Arc::downgrade(replica), Arc::downgrade(maintenance)));

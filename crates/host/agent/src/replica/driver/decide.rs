@@ -28,7 +28,7 @@ const RETRY_TRANSITION_MAX: Duration = Duration::from_millis(100);
 const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
 
 impl ReplicaDriver {
-    /// The next action for the replica, if any, with the reason. The agent's state machine decides, except that a task
+    /// The next action for the replica, if any, with the reason. The agent's state machine decides, except that a driver
     /// that must end only stops PostgreSQL, and that a seal is not repeated for a move that the replica has declined.
     pub(super) fn next_step(&self) -> agent::Step {
         if let Some((stop, reason)) = self.exit() {
@@ -325,7 +325,7 @@ impl ReplicaDriver {
         self.after_action();
     }
 
-    /// Updates the task after an action on the replica has ended or was cancelled: reloads the replica's persisted
+    /// Updates the driver after an action on the replica has ended or was cancelled: reloads the replica's persisted
     /// state, and schedules an immediate observation. No new action starts before that observation.
     pub(super) fn after_action(&mut self) {
         let state = self.replica.state();
@@ -474,7 +474,7 @@ mod tests {
     use crate::replica::handle::ReplicaHandle;
     use crate::replica::maintenance::Maintenance;
 
-    /// Starts a new task with this record, and returns the task once it may act.
+    /// Starts a new driver with this record, and returns the driver once it may act.
     async fn started_task(dir: &Path, unit: &Unit) -> ReplicaDriver {
         let settings = fixtures::replica_settings(dir, unit);
         let mut cache = ResourceCache {

@@ -27,10 +27,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the host is searched for a missing PostgreSQL version.
 const MISSING_RETRY: Duration = Duration::from_secs(10);
 
-/// Spawns the task that runs one replica, and returns the replica's handle and the task. The task ends when the host
+/// Spawns the driver of one replica, and returns the replica's handle and the driver. The driver ends when the host
 /// shuts down, when the replica leaves the host, or when the replica must be reopened.
 ///
-/// With a `failure`, such as a missing PostgreSQL version, the task only reports that failure for ten seconds.
+/// With a `failure`, such as a missing PostgreSQL version, the driver only reports that failure for ten seconds.
 pub(crate) fn spawn(
     settings: Settings,
     failure: Option<PostgresError>,
@@ -152,7 +152,7 @@ async fn open_and_run(settings: Settings, mut context: ReplicaContext, handle: A
 }
 
 impl ReplicaDriver {
-    /// Reads the remaining lease from the guard of a primary that was already running when this task started, for
+    /// Reads the remaining lease from the guard of a primary that was already running when this driver started, for
     /// example after a restart of the agent. `None` if the replica is not a primary, or its lease cannot be read.
     async fn adopted_lease(&self) -> Option<HeldLease> {
         let epoch = self.local.primary_epoch?;
@@ -207,7 +207,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// Whether the replica's driver may end: the task has a reason to exit, and PostgreSQL was observed as stopped after
+    /// Whether the replica's driver may end: the driver has a reason to exit, and PostgreSQL was observed as stopped after
     /// the last action. An older observation does not count, because a cancelled start leaves PostgreSQL running.
     fn is_finished(&self) -> bool {
         let is_current = self.running.is_none() && !self.stale;

@@ -1,4 +1,4 @@
-//! One task per replica, which observes PostgreSQL, runs the agent state machine and executes its actions.
+//! One driver per replica, which observes PostgreSQL, runs the agent state machine and executes its actions.
 
 mod clone_order;
 mod commit_wait;

@@ -307,7 +307,7 @@ impl ReplicaDriver {
     }
 
     /// True if the unit is serving, no action is running, and the replica is in its desired state: an open primary with
-    /// a confirmed sync set, or a standby that streams from the home. Also true if the task has no current record of
+    /// a confirmed sync set, or a standby that streams from the home. Also true if the driver has no current record of
     /// the unit.
     pub(super) fn is_settled(&self) -> bool {
         let Some(unit) = self.unit() else { return true };

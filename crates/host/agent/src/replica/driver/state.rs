@@ -20,7 +20,7 @@ use crate::assignment::ResourceCache;
 use crate::replica::actions::ActionOutcome;
 use crate::replica::handle::ReplicaHandle;
 
-/// How long after a change of the unit, or after an action, the task observes PostgreSQL at short intervals.
+/// How long after a change of the unit, or after an action, the driver observes PostgreSQL at short intervals.
 pub(super) const TRANSITION_WINDOW: Duration = Duration::from_secs(10);
 
 /// Longest retry delay after a failed action or disk write.
@@ -33,7 +33,7 @@ pub(super) const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 /// replication's slot.
 const EXCHANGE: (Action, &str) = (Action::Seal, "the unit switches to another database");
 
-/// What the tasks of all replicas on a host share: the assignment, a way to trigger a report, and the signals for a
+/// What the drivers of all replicas on a host share: the assignment, a way to trigger a report, and the signals for a
 /// shutdown and a full disk.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaContext {
@@ -117,7 +117,7 @@ pub(super) struct ReplicaDriver {
     pub(super) transition_until: Instant,
     /// Until when PostgreSQL should have precedence on a busy CPU.
     pub(super) urgent_until: Instant,
-    /// Whether PostgreSQL has that precedence; `None` until this task has set it.
+    /// Whether PostgreSQL has that precedence; `None` until this driver has set it.
     pub(super) is_urgent: Option<bool>,
     pub(super) probing: Background<()>,
     pub(super) probe_at: Instant,
@@ -142,7 +142,7 @@ pub(super) struct ReplicaDriver {
     /// triggered report. A change of either triggers another report at once.
     pub(super) reported: Option<(ReplicaReport, Option<Epoch>)>,
     pub(super) reason: String,
-    /// The revision of the unit's record that the task has last processed, by which the task notices a change of the
+    /// The revision of the unit's record that the driver has last processed, by which the driver notices a change of the
     /// unit.
     pub(super) revision: Option<Revision>,
 }
@@ -210,7 +210,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// The unit's record, if the task may act on it. `None` until the cache is synced, because the cache file may be
+    /// The unit's record, if the driver may act on it. `None` until the cache is synced, because the cache file may be
     /// older than what the replica has already acted on. Also `None` if a restore or an exchange has replaced this
     /// replica's data.
     pub(super) fn unit(&self) -> Option<Arc<Unit>> {
@@ -227,7 +227,7 @@ impl ReplicaDriver {
 
     /// If the replica's driver must end, returns the action that stops PostgreSQL first, and the reason.
     ///
-    /// If the unit still has a replica on this host, the agent then starts another task, which installs an activated
+    /// If the unit still has a replica on this host, the agent then starts another driver, which installs an activated
     /// copy and uses the current settings.
     pub(super) fn exit(&self) -> Option<(Action, &'static str)> {
         if self.handle.is_abandoned.load(Ordering::Relaxed) {
