@@ -36,12 +36,6 @@ impl ReleaseKey {
         })
     }
 
-    /// The public key of the active version in PEM, with which tools such as cosign can verify the releases that this
-    /// version has signed.
-    pub fn public_pem(&self) -> String {
-        self.active.public_key_pem()
-    }
-
     /// Signs `message` with the active version of the release key, and returns the ECDSA signature in ASN.1.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         Ok(self.active.sign(message)?)
