@@ -7,6 +7,7 @@ use dujiang_api::unit::SyncSet;
 use dujiang_service::lock;
 use dujiang_types::Epoch;
 use jiff::Timestamp;
+use serde::Deserialize;
 
 use crate::config::{READ_ONLY_CONNECTIONS, sync_names};
 use crate::drift::{FENCE, protected};
@@ -18,7 +19,7 @@ use crate::replica::Replica;
 use crate::settings::{
     ROLE_AGENT, ROLE_DBA, ROLE_DECLARED, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION,
 };
-use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
+use crate::sql::{Session, UNLOGGED_STATEMENTS, identifier, literal};
 use crate::write_restriction::IS_CLOSED;
 
 /// SQL that creates the function behind [`Session::application_rows`]. The function's owner cannot log in, and has only
@@ -44,10 +45,20 @@ const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nsp
 
 /// A query that lists each default set by `ALTER ROLE` or `ALTER DATABASE`. The columns are `name=value`, the start of
 /// the command that would change the default, and the role.
-const DEFAULTS: &str = "SELECT unnest(setconfig), CASE WHEN setrole = 0 AND setdatabase <> 0
+const DEFAULTS: &str = "SELECT unnest(setconfig) AS setting, CASE WHEN setrole = 0 AND setdatabase <> 0
         THEN 'ALTER DATABASE ' || quote_ident(datname)
         ELSE concat('ALTER ROLE ', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'), ' IN DATABASE ' || quote_ident(datname))
-    END, setrole::regrole FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase";
+    END AS alter, setrole::regrole AS role FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase";
+
+/// A row of [`DEFAULTS`].
+#[derive(Deserialize)]
+struct SessionDefault {
+    /// `name=value`.
+    setting: Option<String>,
+    /// The start of the statement that changes the default.
+    alter: Option<String>,
+    role: String,
+}
 
 impl Replica {
     /// SQL that creates the roles and the database of a new unit, to be run in database `postgres`.
@@ -283,7 +294,11 @@ impl Replica {
              FROM dujiang.sync_sets WHERE valid_until = 'infinity'",
             set_values(set)
         );
-        if !flag(&session.row("verify the fence's rows", &intact).await?, 0) {
+        if session
+            .row::<Option<bool>>("verify the fence's rows", &intact)
+            .await?
+            != Some(true)
+        {
             self.files.drift().record(FENCE, "changed row");
             session
                 .rows("rewrite the fence", &self.fence_sql(epoch, set))
@@ -296,12 +311,20 @@ impl Replica {
     /// Undoes unauthorized changes of roles: resets role and database defaults of protected parameters, resets all
     /// defaults of the read-only role, and sets role attributes and passwords back. Each change is recorded as drift.
     pub(crate) async fn repair_roles(&self, session: &Session) -> Result<(), PostgresError> {
-        for row in session
+        let defaults: Vec<SessionDefault> = session
             .prepared_rows("list role and database defaults", DEFAULTS)
             .await?
+            .all()?;
+        for SessionDefault {
+            setting,
+            alter,
+            role,
+        } in defaults
         {
-            let name = field::<String>(&row, 0).and_then(|pair| protected(&pair));
-            if let (Some(name), Some(alter)) = (name, field::<String>(&row, 1)) {
+            let Some(alter) = alter else {
+                continue;
+            };
+            if let Some(name) = setting.and_then(|pair| protected(&pair)) {
                 self.files.drift().record(name, &alter);
                 session
                     .rows(
@@ -309,9 +332,7 @@ impl Replica {
                         &format!("{alter} RESET {name}"),
                     )
                     .await?;
-            } else if let Some(alter) = field::<String>(&row, 1)
-                && row.get(2) == Some(ROLE_READ_ONLY)
-            {
+            } else if role == ROLE_READ_ONLY {
                 // One reader's defaults would apply to all others, including the checkers.
                 self.files
                     .drift()
@@ -330,7 +351,8 @@ impl Replica {
             let name = literal(&identifier(role));
             let intact =
                 format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
-            if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {
+            let is_intact: Option<bool> = session.prepared_row("verify a role", &intact).await?;
+            if is_intact != Some(true) {
                 self.files
                     .drift()
                     .record(&format!("role {role}"), "ALTER ROLE");
@@ -361,12 +383,10 @@ impl Replica {
             literal(name)
         );
 
-        if flag(
-            &session
-                .row("verify the database's attributes", &intact)
-                .await?,
-            0,
-        ) {
+        let is_intact: Option<bool> = session
+            .row("verify the database's attributes", &intact)
+            .await?;
+        if is_intact == Some(true) {
             return Ok(());
         }
 
@@ -392,10 +412,10 @@ pub(crate) async fn is_schema_intact(session: &Session) -> Result<bool, Postgres
     let intact = format!(
         "SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')"
     );
-    let row = session
+    let is_intact: Option<bool> = session
         .prepared_row("verify the fence's objects", &intact)
         .await?;
-    Ok(flag(&row, 0))
+    Ok(is_intact == Some(true))
 }
 
 fn objects_sql() -> String {

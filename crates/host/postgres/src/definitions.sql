@@ -31,5 +31,5 @@ definitions (object, definition) AS (
 -- moves from the array to its elements, and a constant in a view gets the name of its type.
 SELECT object, encode(sha256(textsend(regexp_replace(
     replace(replace(definition, ']::text[]', ']'), '::character varying::text', '::character varying'),
-    $re$(('|NULL)::[\w ."\[\]]+) AS ("[^"]+"|\w+)$re$, '\1', 'g'))), 'hex')
+    $re$(('|NULL)::[\w ."\[\]]+) AS ("[^"]+"|\w+)$re$, '\1', 'g'))), 'hex') AS definition
 FROM definitions

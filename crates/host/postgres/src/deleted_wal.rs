@@ -18,10 +18,10 @@ use std::path::Path;
 use dujiang_service::files;
 use dujiang_types::{Lsn, Position};
 use dujiang_unit::damage::ends_record;
+use serde::Deserialize;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::sql::field;
 use crate::wal::{self, History, PAGE_BYTES, SEGMENT_BYTES};
 
 /// The sizes of the headers of a segment's first page, and of any other page (`xlog_internal.h`).
@@ -51,10 +51,17 @@ fn record_end_max(file: &Path, at: Lsn) -> io::Result<Lsn> {
 impl Replica {
     /// Whether this standby has received a complete record from the upstream with `history`, and cannot read the record.
     pub(crate) async fn has_received_hole(&self, history: &History) -> Result<bool, PostgresError> {
-        let positions = "SELECT pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
+        #[derive(Deserialize)]
+        struct Positions {
+            received: Option<Lsn>,
+            replayed: Option<Lsn>,
+        }
+
+        let sql =
+            "SELECT pg_last_wal_receive_lsn() AS received, pg_last_wal_replay_lsn() AS replayed";
         let session = self.session().await?;
-        let row = session.row("read the WAL position", positions).await?;
-        let Some((received, replayed)) = field::<Lsn>(&row, 0).zip(field::<Lsn>(&row, 1)) else {
+        let positions: Positions = session.row("read the WAL position", sql).await?;
+        let Some((received, replayed)) = positions.received.zip(positions.replayed) else {
             return Ok(false);
         };
 

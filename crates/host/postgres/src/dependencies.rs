@@ -10,11 +10,12 @@ use dujiang_api::postgres::dependency::{DataDependency, DependencyKind, MISSING}
 use dujiang_service::files::FileVersion;
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
+use serde::Deserialize;
 
 use crate::error::{PostgresError, file_error};
 use crate::installation::{Installation, Invocation};
 use crate::replica::Replica;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, literal};
 
 /// The `WITH` clause that defines the relations `collations` and `mismatched` for the statement that follows.
 pub(crate) const WITH_COLLATIONS: &str = include_str!("collations.sql");
@@ -35,7 +36,7 @@ const EXTENSIONS: &str = "SELECT extname, extversion, CASE WHEN NOT EXISTS (
             SELECT DISTINCT probin FROM pg_depend JOIN pg_proc AS p ON (p.tableoid, p.oid) = (classid, objid)
             WHERE (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e') AND probin ~ '^[$]libdir/[^.]+$') AS libraries, pg_config
         WHERE pg_config.name = 'PKGLIBDIR' AND (pg_stat_file(replace(probin, '$libdir', setting) || '.so', true)).size IS NULL
-    ) THEN default_version END FROM pg_extension AS e
+    ) THEN default_version END AS installed FROM pg_extension AS e
     LEFT JOIN pg_available_extensions ON name = extname WHERE extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY extname";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,13 +95,10 @@ impl Replica {
             found.into_iter().map(|found| found.dependency).collect();
         lock(&self.dependencies).clone_from(&dependencies);
 
-        if dependencies.iter().any(DataDependency::is_mismatched) {
-            let role = session
-                .row("read the server's role", "SELECT pg_is_in_recovery()")
-                .await?;
-            if !flag(&role, 0) {
-                record_mismatches(session).await?;
-            }
+        if dependencies.iter().any(DataDependency::is_mismatched)
+            && !session.is_in_recovery().await?
+        {
+            record_mismatches(session).await?;
         }
 
         Ok(dependencies)
@@ -113,14 +111,17 @@ impl Replica {
         session: &Session,
     ) -> Result<(), PostgresError> {
         let list = "SELECT extname FROM pg_extension WHERE extname NOT IN ('plpgsql', 'pg_stat_statements')";
-        let rows = session.prepared_rows("list the extensions", list).await?;
+        let names: Vec<String> = session
+            .prepared_rows("list the extensions", list)
+            .await?
+            .all()?;
         let is_known = |name: &str| {
             lock(&self.dependencies)
                 .iter()
                 .any(|known| known.name == name)
         };
 
-        let are_all_known = rows.iter().filter_map(|row| row.get(0)).all(is_known);
+        let are_all_known = names.iter().map(String::as_str).all(is_known);
         if !are_all_known {
             Box::pin(self.inspect_dependencies()).await?;
         }
@@ -262,54 +263,73 @@ impl Replica {
 ///
 /// The last entry is always the build options, so an empty list in a report means that the server was not inspected.
 async fn read(session: &Session) -> Result<Vec<Found>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Collation {
+        name: String,
+        recorded: String,
+        provided: String,
+        icu_locale: Option<String>,
+    }
+
+    #[derive(Deserialize)]
+    struct Extension {
+        extname: String,
+        extversion: String,
+        installed: Option<String>,
+    }
+
     let mut found = Vec::new();
-    let mut add =
-        |kind, name: Option<String>, (recorded, provided): (String, String), icu_locale| {
-            let dependency = DataDependency {
-                kind,
-                name: name.unwrap_or_default(),
-                recorded,
-                provided,
-            };
-            found.push(Found {
-                dependency,
-                icu_locale,
-            });
+    let mut add = |kind, name: String, (recorded, provided): (String, String), icu_locale| {
+        let dependency = DataDependency {
+            kind,
+            name,
+            recorded,
+            provided,
         };
+        found.push(Found {
+            dependency,
+            icu_locale,
+        });
+    };
 
     // An application can record any text as the version of its own collation.
     let collations = format!(
-        "{WITH_COLLATIONS} SELECT name, left(recorded, 64), provided, CASE WHEN provider = 'i' THEN icu_locale END
+        "{WITH_COLLATIONS} SELECT name, left(recorded, 64) AS recorded, provided, CASE WHEN provider = 'i' THEN icu_locale END AS icu_locale
          FROM collations ORDER BY recorded = provided, oid LIMIT {COLLATIONS_MAX}"
     );
-    for row in session.rows("list the collations", &collations).await? {
-        let versions = field(&row, 1).zip(field(&row, 2)).unwrap_or_default();
+    let collations: Vec<Collation> = session
+        .rows("list the collations", &collations)
+        .await?
+        .all()?;
+    for row in collations {
         add(
             DependencyKind::Collation,
-            field(&row, 0),
-            versions,
-            field(&row, 3),
+            row.name,
+            (row.recorded, row.provided),
+            row.icu_locale,
         );
     }
 
-    for row in session.rows("list the extensions", EXTENSIONS).await? {
-        let recorded: String = field(&row, 1).unwrap_or_default();
-        let provided = provided_extension(&recorded, row.get(2));
+    let extensions: Vec<Extension> = session
+        .rows("list the extensions", EXTENSIONS)
+        .await?
+        .all()?;
+    for row in extensions {
+        let provided = provided_extension(&row.extversion, row.installed.as_deref());
         add(
             DependencyKind::Extension,
-            field(&row, 0),
-            (recorded, provided),
+            row.extname,
+            (row.extversion, provided),
             None,
         );
     }
 
-    let row = session
+    let options: String = session
         .row("read the build options", &format!("SELECT {BUILD_OPTIONS}"))
         .await?;
-    let options: String = field(&row, 0).unwrap_or_default();
     add(
         DependencyKind::Build,
-        Some("options".to_owned()),
+        "options".to_owned(),
         (options.clone(), options),
         None,
     );

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
 use crate::replica::Replica;
-use crate::sql::{Session, flag, literal};
+use crate::sql::{Session, literal};
 
 /// The extra time that the drain's last query gets after the drain's deadline.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,11 +68,12 @@ impl Replica {
         );
 
         loop {
-            let rows = session
+            let are_busy: Vec<Option<bool>> = session
                 .prepared_rows("list the sidecars' sessions", &list)
-                .await?;
-            if rows.is_empty() || Instant::now() >= deadline {
-                let is_busy = rows.iter().any(|row| flag(row, 0));
+                .await?
+                .all()?;
+            if are_busy.is_empty() || Instant::now() >= deadline {
+                let is_busy = are_busy.contains(&Some(true));
                 return Ok((!is_busy).then_some(Drained {
                     _session: Some(session),
                 }));

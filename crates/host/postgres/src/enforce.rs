@@ -15,7 +15,7 @@ use crate::logged_tables::{ensure_trigger, list_unlogged};
 use crate::read_only::end_notification_backlog;
 use crate::replica::Replica;
 use crate::settings::ROLE_READ_ONLY;
-use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
+use crate::sql::{Session, UNLOGGED_STATEMENTS, identifier, literal};
 
 /// A query for the sessions whose locks would block the agent. The query reads no table, so it needs no lock itself.
 ///
@@ -87,12 +87,7 @@ impl Replica {
         };
 
         let result = async {
-            if flag(
-                &session
-                    .row("read the recovery state", "SELECT pg_is_in_recovery()")
-                    .await?,
-                0,
-            ) {
+            if session.is_in_recovery().await? {
                 return Ok(());
             }
 
@@ -122,12 +117,11 @@ impl Replica {
         let sql = format!(
             "{BLOCKERS} AND usesysid IN (to_regrole({role}), to_regrole('{ROLE_READ_ONLY}'))"
         );
-        for pid in session
+        let pids: Vec<i32> = session
             .prepared_rows("list blocking sessions", &sql)
             .await?
-            .iter()
-            .filter_map(|row| field::<i32>(row, 0))
-        {
+            .all()?;
+        for pid in pids {
             tracing::warn!(unit = %self.settings.unit, pid, "terminating a session whose locks block the agent");
             // Unlike `pg_terminate_backend`, a signal needs no lock. It fails only if the session has already ended.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);

@@ -65,6 +65,13 @@ pub enum PostgresError {
         #[source]
         source: tokio_postgres::Error,
     },
+    /// A query has succeeded, but its result is not what the agent expects.
+    #[error("cannot {operation}: {problem}")]
+    Row {
+        /// What the query was meant to do. The text follows "cannot" in the error message.
+        operation: &'static str,
+        problem: RowError,
+    },
     /// The named operation timed out.
     #[error("timed out trying to {0}")]
     Timeout(&'static str),
@@ -86,12 +93,32 @@ pub enum PostgresError {
     State(String),
 }
 
+/// How the result of a query differs from the type that reads it. No variant holds a value, which can be customer data.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RowError {
+    #[error("the query returned no row")]
+    NoRow,
+    #[error("the query returned {0} columns instead of one")]
+    NotSingle(usize),
+    #[error("the query returned no column {0}")]
+    Missing(String),
+    #[error("the query returned NULL in the column {0}")]
+    Null(String),
+    #[error("the query returned an unexpected value in the column {0}")]
+    Invalid(String),
+}
+
 impl PostgresError {
     /// True if a prompt retry may succeed, for example once the upstream is ready.
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Sql { .. } | Self::Timeout(_) | Self::State(_) | Self::Identity(_)
+            Self::Sql { .. }
+                | Self::Row { .. }
+                | Self::Timeout(_)
+                | Self::State(_)
+                | Self::Identity(_)
         )
     }
 

@@ -7,11 +7,11 @@ use dujiang_api::operation::upgrade::PENDING_GUARD;
 use dujiang_api::unit::Unit;
 use dujiang_database::report::{DatabaseReport, DatabaseSession};
 use dujiang_service::proc;
+use serde::Deserialize;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::settings::{ROLE_AGENT, ROLE_REPLICATION, Tuning};
-use crate::sql::field;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit of the application's `restore_check` query, which may read every table.
@@ -37,6 +37,12 @@ impl Replica {
     /// Writes the unit's PostgreSQL parameters, and reloads the server if they have changed. Then inspects the database
     /// and [its dependencies](Self::inspect_dependencies), in one session.
     pub async fn configure_and_inspect(&self, unit: &Unit) -> Result<Inspection, PostgresError> {
+        #[derive(Deserialize)]
+        struct Server {
+            version: String,
+            bytes: Option<u64>,
+        }
+
         let files = self.files.clone();
         let installation = self.settings.installation.clone();
         let parameters = unit.spec.parameters.clone();
@@ -58,22 +64,20 @@ impl Replica {
 
         // A new session inherits the result of the reload from the postmaster.
         if let Ok(session) = self.new_session().await {
-            let sql = "SELECT split_part(current_setting('server_version'), ' ', 1), pg_database_size(current_database())";
-            let row = session
+            let sql = "SELECT split_part(current_setting('server_version'), ' ', 1) AS version, pg_database_size(current_database()) AS bytes";
+            let server: Server = session
                 .rows_within(QUERY_TIMEOUT, "read the version", sql)
                 .await?
-                .pop();
-            (report.version, report.bytes) = row
-                .map(|row| (field(&row, 0), field(&row, 1)))
-                .unwrap_or_default();
+                .one()?;
+            report.version = Some(server.version);
+            report.bytes = server.bytes;
 
             let sql = format!(
                 "SELECT name FROM pg_settings WHERE pending_restart
                  OR name = 'shared_buffers' AND pg_size_bytes(current_setting(name)) <> {}::bigint << 20 ORDER BY name",
                 unit.spec.shared_buffers_mb()
             );
-            let rows = session.rows("list pending restarts", &sql).await?;
-            report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
+            report.pending_restart = session.column("list pending restarts", &sql).await?;
             report.missing_extensions = Box::pin(self.prepare_extensions(&session, unit)).await?;
             report.awaits_reconciliation = self.awaits_reconciliation().await?;
             may_have_mismatch = Box::pin(self.may_have_mismatch(&session)).await;
@@ -114,36 +118,46 @@ impl Replica {
 
     /// The sessions of applications and users, oldest transaction first.
     pub async fn client_sessions(&self) -> Result<Vec<DatabaseSession>, PostgresError> {
+        #[derive(Deserialize)]
+        struct Activity {
+            pid: i32,
+            usename: String,
+            client: Option<String>,
+            state: Option<String>,
+            /// Negative if the transaction began after this query.
+            transaction_ms: Option<i64>,
+            wait_event: Option<String>,
+            blockers: String,
+            query: Option<String>,
+        }
+
         let sql = format!(
-            "SELECT pid, usename, host(client_addr), state, (extract(epoch FROM now() - xact_start) * 1000)::bigint,
-                wait_event_type || ':' || wait_event, array_to_string(pg_blocking_pids(pid), ' '), query
+            "SELECT pid, usename, host(client_addr) AS client, state, (extract(epoch FROM now() - xact_start) * 1000)::bigint AS transaction_ms,
+                wait_event_type || ':' || wait_event AS wait_event, array_to_string(pg_blocking_pids(pid), ' ') AS blockers, query
              FROM {} ORDER BY xact_start, pid",
             client_sessions()
         );
-        let rows = self
-            .new_session()
-            .await?
-            .rows("list the sessions", &sql)
-            .await?;
+        let session = self.new_session().await?;
+        let rows: Vec<Activity> = session.rows("list the sessions", &sql).await?.all()?;
 
-        let session = |row| {
-            let blockers: String = field(row, 6)?;
+        let describe = |row: Activity| {
             Some(DatabaseSession {
-                pid: field(row, 0)?,
-                user: field(row, 1)?,
-                client: field(row, 2),
-                state: field(row, 3),
-                transaction_ms: field(row, 4),
-                wait_event: field(row, 5),
-                blocked_by: blockers
+                pid: row.pid,
+                user: row.usename,
+                client: row.client,
+                state: row.state,
+                transaction_ms: row.transaction_ms.and_then(|ms| u64::try_from(ms).ok()),
+                wait_event: row.wait_event,
+                blocked_by: row
+                    .blockers
                     .split(' ')
                     .filter_map(|pid| pid.parse().ok())
                     .collect(),
-                query: field(row, 7)?,
+                query: row.query?,
             })
         };
 
-        Ok(rows.iter().filter_map(session).collect())
+        Ok(rows.into_iter().filter_map(describe).collect())
     }
 
     /// Cancels the statement of one of the [`Self::client_sessions`], or terminates the session.
@@ -182,14 +196,18 @@ impl Replica {
         );
         let session = self.new_session().await?;
         let rows = session
-            .application_rows(CHECK_TIMEOUT, "run the application's check", 1, &sql)
+            .application_rows(
+                CHECK_TIMEOUT,
+                "run the application's check",
+                &["count"],
+                &sql,
+            )
             .await?;
 
-        match rows.first().and_then(|row| field::<u64>(row, 0)) {
-            Some(0) => Ok(()),
+        match rows.one::<u64>()? {
+            0 => Ok(()),
             count => Err(PostgresError::State(format!(
-                "the application's restore_check returned {} rows",
-                count.unwrap_or_default()
+                "the application's restore_check returned {count} rows"
             ))),
         }
     }

@@ -63,6 +63,7 @@ mod reindex;
 mod repair;
 mod replica;
 mod rewind;
+mod rows;
 mod schema;
 mod settings;
 pub mod shared_memory;
@@ -83,7 +84,7 @@ mod workbench;
 mod write_restriction;
 
 pub use drain::Drained;
-pub use error::PostgresError;
+pub use error::{PostgresError, RowError};
 pub use extension_policy::with_allowed_extensions;
 pub use feed::FeedKeeper;
 pub use import::{Import, ReverseReplication};

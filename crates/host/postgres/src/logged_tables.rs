@@ -10,22 +10,30 @@
 use std::time::Duration;
 
 use dujiang_service::lock;
+use serde::Deserialize;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::sql::{ENABLE_AUDIT, Session, field};
+use crate::sql::{ENABLE_AUDIT, Session};
 
 /// SQL for a superuser that creates the event trigger.
 pub(crate) const TRIGGER: &str = include_str!("logged_tables.sql");
 /// The time limit for making one table logged, which rewrites the table.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
-/// A query for up to ten of the application's unlogged tables and sequences that meet `condition`, tables first. The
-/// columns are the name, and the kind as `ALTER` names it.
+/// A row of [`unlogged_sql`].
+#[derive(Deserialize)]
+struct Unlogged {
+    name: String,
+    /// The kind of relation, as `ALTER` names it.
+    kind: String,
+}
+
+/// A query for up to ten of the application's unlogged tables and sequences that meet `condition`, tables first.
 fn unlogged_sql(condition: &str) -> String {
     format!(
-        "SELECT c.oid::regclass, CASE relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END
+        "SELECT c.oid::regclass AS name, CASE relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END AS kind
          FROM pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace
          WHERE relpersistence = 'u' AND relkind IN ('r', 'S') AND {IS_APPLICATION_SCHEMA} AND {condition}
          ORDER BY relkind = 'S', relname LIMIT 10"
@@ -34,10 +42,11 @@ fn unlogged_sql(condition: &str) -> String {
 
 /// The names of up to ten of the application's unlogged tables and sequences.
 pub(crate) async fn list_unlogged(session: &Session) -> Result<Vec<String>, PostgresError> {
-    let rows = session
+    let rows: Vec<Unlogged> = session
         .prepared_rows("list the unlogged tables", &unlogged_sql("true"))
-        .await?;
-    Ok(rows.iter().filter_map(|row| field(row, 0)).collect())
+        .await?
+        .all()?;
+    Ok(rows.into_iter().map(|row| row.name).collect())
 }
 
 /// Makes the application's unlogged tables and sequences logged, each in a transaction of its own. Tables whose foreign
@@ -51,10 +60,7 @@ pub(crate) async fn make_logged(session: &Session) -> Result<(), PostgresError> 
 
     loop {
         let rows = session.rows("list the unlogged tables", &ready).await?;
-        let next = rows
-            .first()
-            .and_then(|row| field::<String>(row, 0).zip(field::<String>(row, 1)));
-        let Some((name, kind)) = next else {
+        let Some(Unlogged { name, kind }) = rows.first()? else {
             return Ok(());
         };
 

@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_types::loss::{LossManifest, LostCommit, Row};
+use dujiang_types::validation::join;
 use dujiang_types::{Lsn, Position};
+use serde::Deserialize;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::sql::{
-    IS_PLAIN, NO_EXCLUSION, STATEMENT_TIMEOUT, Session, field, flag, identifier, literal,
-};
+use crate::sql::{IS_PLAIN, NO_EXCLUSION, STATEMENT_TIMEOUT, Session, identifier, literal};
 use crate::wal;
 
 /// The time limit of each `pg_waldump` run for a loss manifest. Reading the diverged WAL takes seconds unless the disk
@@ -39,8 +39,8 @@ const IS_DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'du
      AND relnamespace = 'public'::regnamespace";
 /// A query for each table's filenode, schema and name, and for whether changes to that table are only bookkeeping.
 /// TOAST tables count as bookkeeping, because they change together with their main table.
-const TABLES: &str = "SELECT pg_catalog.pg_relation_filenode(r.oid), nspname, relname, \
-     nspname IN ('dujiang', 'pg_toast') OR (nspname = 'pg_catalog' AND relname = 'pg_statistic') \
+const TABLES: &str = "SELECT pg_catalog.pg_relation_filenode(r.oid) AS filenode, nspname, relname, \
+     nspname IN ('dujiang', 'pg_toast') OR (nspname = 'pg_catalog' AND relname = 'pg_statistic') AS is_internal \
      FROM pg_catalog.pg_class AS r JOIN pg_catalog.pg_namespace AS n ON n.oid = relnamespace \
      WHERE relkind IN ('r', 'm', 't')";
 /// The heap records that change rows, as opposed to locking or pruning them.
@@ -268,12 +268,18 @@ fn row_change(record: &str) -> Option<(u32, u32)> {
 type TableNames = BTreeMap<u32, Option<String>>;
 
 async fn table_names(session: &Session) -> Result<TableNames, PostgresError> {
-    let rows = session.rows("list the tables", TABLES).await?;
-    let names = rows.iter().filter_map(|row| {
-        let schema: String = field(row, 1)?;
-        let table: String = field(row, 2)?;
-        let name = (!flag(row, 3)).then(|| format!("{schema}.{table}"));
-        Some((field::<u32>(row, 0)?, name))
+    #[derive(Deserialize)]
+    struct Table {
+        filenode: Option<u32>,
+        nspname: String,
+        relname: String,
+        is_internal: bool,
+    }
+
+    let tables: Vec<Table> = session.rows("list the tables", TABLES).await?.all()?;
+    let names = tables.iter().filter_map(|table| {
+        let name = (!table.is_internal).then(|| format!("{}.{}", table.nspname, table.relname));
+        Some((table.filenode?, name))
     });
 
     Ok(names.collect())
@@ -284,6 +290,12 @@ async fn table_names(session: &Session) -> Result<TableNames, PostgresError> {
 async fn declared_columns(
     session: &Session,
 ) -> Result<BTreeMap<String, Vec<String>>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Declared {
+        relation: Option<String>,
+        column_name: Option<String>,
+    }
+
     if session
         .rows("find the loss columns", IS_DECLARED)
         .await?
@@ -296,7 +308,12 @@ async fn declared_columns(
         "SELECT relation, column_name FROM public.dujiang_loss_columns LIMIT {COLUMNS_MAX} + 1"
     );
     let rows = session
-        .application_rows(STATEMENT_TIMEOUT, "read the loss columns", 2, &query)
+        .application_rows(
+            STATEMENT_TIMEOUT,
+            "read the loss columns",
+            &["relation", "column_name"],
+            &query,
+        )
         .await?;
 
     if !(1..=COLUMNS_MAX).contains(&rows.len()) {
@@ -306,11 +323,11 @@ async fn declared_columns(
     }
 
     let mut tables = BTreeMap::<String, Vec<String>>::new();
-    for row in rows {
+    for row in rows.all::<Declared>()? {
         tables
-            .entry(field(&row, 0).unwrap_or_default())
+            .entry(row.relation.unwrap_or_default())
             .or_default()
-            .push(field(&row, 1).unwrap_or_default());
+            .push(row.column_name.unwrap_or_default());
     }
 
     Ok(tables)
@@ -324,22 +341,19 @@ async fn written_rows(
     columns: &[String],
     ids: &BTreeMap<u32, u32>,
 ) -> Result<Vec<(u32, Row)>, PostgresError> {
-    let list = |quote: fn(&str) -> String| {
-        columns
-            .iter()
-            .map(|name| quote(name))
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
     let count = format!(
         "SELECT count(*) FROM pg_catalog.pg_class AS r JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND attnum > 0 \
          JOIN pg_catalog.pg_type AS t ON t.oid = atttypid AND t.typnamespace = 'pg_catalog'::regnamespace \
          WHERE {IS_PLAIN} AND r.relnamespace = 'public'::regnamespace AND relname = {} AND attname IN ({})",
         literal(table),
-        list(literal)
+        join(columns.iter().map(|name| literal(name)))
     );
 
-    if field(&session.row("validate the loss columns", &count).await?, 0) != Some(columns.len()) {
+    if session
+        .row::<usize>("validate the loss columns", &count)
+        .await?
+        != columns.len()
+    {
         let message =
             format!("{table} must be a plain table with the columns {columns:?} of built-in types");
         return Err(PostgresError::State(message));
@@ -350,29 +364,33 @@ async fn written_rows(
     }
 
     let ids = ids.keys().map(u32::to_string).collect::<Vec<_>>().join(",");
-    let select = list(identifier);
+    // The aliases cannot collide with `xmin`, and are never too long for a name.
+    let aliases: Vec<String> = (0..columns.len())
+        .map(|index| format!("c{index}"))
+        .collect();
+    let select = join(
+        columns
+            .iter()
+            .zip(&aliases)
+            .map(|(name, alias)| format!("{} AS {alias}", identifier(name))),
+    );
     let table = identifier(table);
     let query =
         format!("SELECT {select}, xmin FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
+    let names: Vec<&str> = aliases.iter().map(String::as_str).chain(["xmin"]).collect();
     let rows = session
-        .application_rows(
-            READ_TIMEOUT,
-            "read the lost rows",
-            columns.len() + 1,
-            &query,
-        )
+        .application_rows(READ_TIMEOUT, "read the lost rows", &names, &query)
         .await?;
-    let to_map = |row| -> Row {
-        (0..)
-            .zip(columns)
-            .filter_map(|(index, name)| Some((name.clone(), field(row, index)?)))
-            .collect()
-    };
 
-    Ok(rows
-        .iter()
-        .map(|row| (field(row, columns.len()).unwrap_or_default(), to_map(row)))
-        .collect())
+    rows.map(|row| {
+        let mut values = Row::new();
+        for (name, alias) in columns.iter().zip(&aliases) {
+            if let Some(value) = row.get::<Option<String>>(alias)? {
+                values.insert(name.clone(), value);
+            }
+        }
+        Ok((row.get::<u32>("xmin")?, values))
+    })
 }
 
 #[cfg(test)]

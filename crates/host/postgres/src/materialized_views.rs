@@ -2,16 +2,25 @@
 
 use std::time::Duration;
 
-use crate::error::PostgresError;
-use crate::sql::{Session, field, flag};
+use serde::Deserialize;
 
-/// A query for each materialized view, after the views that it reads. The following constants are its columns.
+use crate::error::PostgresError;
+use crate::sql::Session;
+
+/// A query for each materialized view, after the views that it reads.
 pub(crate) const LIST: &str = include_str!("materialized_views.sql");
-/// The column by which a materialized view is matched between two databases.
-pub(crate) const KEY: usize = 0;
-pub(crate) const QUOTED_NAME: usize = 1;
-pub(crate) const IS_POPULATED: usize = 2;
-const HAS_UNIQUE_INDEX: usize = 3;
+
+/// A row of [`LIST`].
+#[derive(Deserialize)]
+pub(crate) struct MaterializedView {
+    /// The view's name in markers.
+    pub(crate) key: String,
+    /// The view's name in SQL.
+    pub(crate) name: String,
+    pub(crate) is_populated: bool,
+    has_unique_index: bool,
+}
+
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Gives the transaction the settings of the application's sessions, because a view's rows can depend on the time zone.
@@ -28,13 +37,16 @@ pub(crate) const APPLICATION_SETTINGS: &str = "
 /// Refreshes every populated materialized view, in the open transaction of a maintenance session.
 pub(crate) async fn refresh_populated(session: &Session) -> Result<(), PostgresError> {
     let list = format!("SET LOCAL search_path = pg_catalog, pg_temp; {LIST}");
-    let views = session.rows("list the materialized views", &list).await?;
+    let views: Vec<MaterializedView> = session
+        .rows("list the materialized views", &list)
+        .await?
+        .all()?;
 
     let mut statements = vec![APPLICATION_SETTINGS.to_owned()];
-    for view in views.iter().filter(|view| flag(view, IS_POPULATED)) {
-        let name: String = field(view, QUOTED_NAME).unwrap_or_default();
+    for view in views.iter().filter(|view| view.is_populated) {
+        let name = &view.name;
         // Without this word, the view's readers wait for the refresh.
-        let concurrently = if flag(view, HAS_UNIQUE_INDEX) {
+        let concurrently = if view.has_unique_index {
             "CONCURRENTLY"
         } else {
             ""

@@ -10,7 +10,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::replica::{MetricsSession, Replica, Sample};
-use crate::sql::{Session, field};
+use crate::sql::Session;
 use crate::workbench::fragments::{index_bloat, is_platform_statement, redacted_query};
 
 /// The time limit for collecting all metrics of one database. A database that takes longer is reported as down, with
@@ -23,8 +23,7 @@ const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'; SET statement_timeou
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// An SQL query that yields PostgreSQL metrics. Each of its rows contains the label values, followed by one value per
-/// metric.
+/// An SQL query that yields PostgreSQL metrics. Each label and each metric is the column of the same name.
 struct Query {
     sql: &'static str,
     /// How long later scrapes reuse the query's result instead of running the query again.
@@ -35,9 +34,13 @@ struct Query {
 
 const QUERIES: &[Query] = &[
     Query {
-        sql: "SELECT datname, numbackends, xact_commit, xact_rollback, blks_read, blks_hit, tup_returned, tup_fetched, \
-            tup_inserted, tup_updated, tup_deleted, conflicts, temp_bytes, deadlocks FROM pg_stat_database \
-            WHERE datname = current_database()",
+        sql: "SELECT datname, numbackends AS pg_stat_database_numbackends, xact_commit AS pg_stat_database_xact_commit, \
+              xact_rollback AS pg_stat_database_xact_rollback, blks_read AS pg_stat_database_blks_read, \
+              blks_hit AS pg_stat_database_blks_hit, tup_returned AS pg_stat_database_tup_returned, \
+              tup_fetched AS pg_stat_database_tup_fetched, tup_inserted AS pg_stat_database_tup_inserted, \
+              tup_updated AS pg_stat_database_tup_updated, tup_deleted AS pg_stat_database_tup_deleted, \
+              conflicts AS pg_stat_database_conflicts, temp_bytes AS pg_stat_database_temp_bytes, \
+              deadlocks AS pg_stat_database_deadlocks FROM pg_stat_database WHERE datname = current_database()",
         max_age: Duration::ZERO,
         labels: &["datname"],
         metrics: &[
@@ -66,7 +69,8 @@ const QUERIES: &[Query] = &[
         ],
     },
     Query {
-        sql: "SELECT datname, pg_database_size(oid), age(datfrozenxid), mxid_age(datminmxid) \
+        sql: "SELECT datname, pg_database_size(oid) AS pg_database_size_bytes, age(datfrozenxid) AS pg_database_frozen_age, \
+              mxid_age(datminmxid) AS pg_database_multixact_age \
             FROM pg_database WHERE datname = current_database()",
         max_age: MINUTE,
         labels: &["datname"],
@@ -83,7 +87,8 @@ const QUERIES: &[Query] = &[
         ],
     },
     Query {
-        sql: "SELECT mode, count(*), count(*) FILTER (WHERE NOT granted) FROM pg_locks WHERE database IS NOT NULL GROUP BY mode",
+        sql: "SELECT mode, count(*) AS pg_locks_count, count(*) FILTER (WHERE NOT granted) AS pg_locks_waiting \
+              FROM pg_locks WHERE database IS NOT NULL GROUP BY mode",
         max_age: Duration::ZERO,
         labels: &["mode"],
         metrics: &[
@@ -92,7 +97,8 @@ const QUERIES: &[Query] = &[
         ],
     },
     Query {
-        sql: "SELECT coalesce(state, 'none'), count(*), coalesce(extract(epoch FROM max(clock_timestamp() - xact_start)), 0) \
+        sql: "SELECT coalesce(state, 'none') AS state, count(*) AS pg_stat_activity_count, \
+              coalesce(extract(epoch FROM max(clock_timestamp() - xact_start)), 0) AS pg_stat_activity_max_tx_duration \
             FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> 'dujiang' GROUP BY 1",
         max_age: Duration::ZERO,
         labels: &["state"],
@@ -106,7 +112,8 @@ const QUERIES: &[Query] = &[
     },
     // `CPU` always has a row, which distinguishes an idle database from a missed scrape.
     Query {
-        sql: "SELECT event, sum(sessions) FROM (SELECT coalesce(wait_event_type || ':' || wait_event, 'CPU'), 1 \
+        sql: "SELECT event AS wait_event, sum(sessions) AS pg_stat_activity_active_sessions \
+              FROM (SELECT coalesce(wait_event_type || ':' || wait_event, 'CPU'), 1 \
             FROM pg_stat_activity WHERE backend_type = 'client backend' AND state = 'active' \
             AND usename NOT IN ('dujiang', 'dujiang_replication') UNION ALL SELECT 'CPU', 0) AS active (event, sessions) GROUP BY 1",
         max_age: Duration::ZERO,
@@ -118,9 +125,10 @@ const QUERIES: &[Query] = &[
     },
     // The application's role has the database's name. The platform's own maintenance waits without delaying a customer.
     Query {
-        sql: "SELECT (SELECT count(*) FROM pg_stat_activity WHERE usename = rolname AND backend_type = 'client backend'), rolconnlimit, \
+        sql: "SELECT (SELECT count(*) FROM pg_stat_activity WHERE usename = rolname AND backend_type = 'client backend') AS pg_roles_connections, \
+              rolconnlimit AS pg_roles_connection_limit, \
             (SELECT coalesce(extract(epoch FROM clock_timestamp() - min(waitstart)), 0) \
-                FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND usename = rolname AND locktype <> 'advisory') \
+                FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND usename = rolname AND locktype <> 'advisory') AS pg_locks_max_wait_seconds \
             FROM pg_roles WHERE rolname = current_database()",
         max_age: Duration::ZERO,
         labels: &[],
@@ -141,7 +149,7 @@ const QUERIES: &[Query] = &[
     },
     Query {
         sql: "SELECT slot_name, CASE wal_status WHEN 'lost' THEN 1 ELSE pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) \
-            / nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), 0) END \
+            / nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), 0) END AS pg_replication_slot_retained_ratio \
             FROM pg_replication_slots WHERE NOT pg_is_in_recovery() AND NOT temporary",
         max_age: MINUTE,
         labels: &["slot_name"],
@@ -151,8 +159,10 @@ const QUERIES: &[Query] = &[
         )],
     },
     Query {
-        sql: "SELECT application_name, pg_wal_lsn_diff(sent_lsn, replay_lsn), coalesce(extract(epoch FROM flush_lag), 0), \
-            coalesce(extract(epoch FROM replay_lag), 0) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL",
+        sql: "SELECT application_name AS standby, pg_wal_lsn_diff(sent_lsn, replay_lsn) AS pg_stat_replication_pg_wal_lsn_diff, \
+              coalesce(extract(epoch FROM flush_lag), 0) AS pg_stat_replication_flush_lag_seconds, \
+            coalesce(extract(epoch FROM replay_lag), 0) AS pg_stat_replication_replay_lag_seconds \
+              FROM pg_stat_replication WHERE replay_lsn IS NOT NULL",
         max_age: Duration::ZERO,
         labels: &["standby"],
         metrics: &[
@@ -171,9 +181,9 @@ const QUERIES: &[Query] = &[
         ],
     },
     Query {
-        sql: "SELECT pg_is_in_recovery()::int, CASE WHEN NOT pg_is_in_recovery() \
+        sql: "SELECT pg_is_in_recovery()::int AS pg_replication_is_replica, CASE WHEN NOT pg_is_in_recovery() \
             OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 \
-            ELSE coalesce(extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()), 0) END",
+            ELSE coalesce(extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()), 0) END AS pg_replication_lag_seconds",
         max_age: Duration::ZERO,
         labels: &[],
         metrics: &[
@@ -188,8 +198,10 @@ const QUERIES: &[Query] = &[
     Query {
         // A standby counts neither rows nor vacuums, so its series would only cost CPU time and space.
         // Outside `public`, a name includes its schema, because two schemas can have tables of the same name.
-        sql: "SELECT regexp_replace(relid::regclass::text, '^public[.]', ''), n_live_tup, n_dead_tup, relpages::bigint * 8192, seq_scan, \
-            coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) \
+        sql: "SELECT regexp_replace(relid::regclass::text, '^public[.]', '') AS relname, \
+              n_live_tup AS pg_stat_user_tables_n_live_tup, n_dead_tup AS pg_stat_user_tables_n_dead_tup, \
+              relpages::bigint * 8192 AS pg_stat_user_tables_size_bytes, seq_scan AS pg_stat_user_tables_seq_scan, \
+            coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) AS pg_stat_user_tables_vacuum_age_seconds \
             FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_is_in_recovery() \
             ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
         max_age: MINUTE,
@@ -221,7 +233,11 @@ const QUERIES: &[Query] = &[
     },
     // Expensive, and changes only with a vacuum.
     Query {
-        sql: index_bloat!(20),
+        sql: concat!(
+            "SELECT table_name AS relname, index_name AS indexrelname, size AS pg_index_size_bytes, bloat AS pg_index_bloat_bytes FROM (",
+            index_bloat!(20),
+            ") AS estimate"
+        ),
         max_age: HOUR,
         labels: &["relname", "indexrelname"],
         metrics: &[
@@ -237,7 +253,8 @@ const QUERIES: &[Query] = &[
 const STATEMENTS: &str = concat!(
     "SELECT queryid, left(",
     redacted_query!(),
-    ", 120), calls, seconds, rows FROM (
+    ", 120) AS query, calls AS pg_stat_statements_calls_total, seconds AS pg_stat_statements_seconds_total,
+        rows AS pg_stat_statements_rows_total FROM (
         SELECT queryid, min(query) AS query, sum(calls) AS calls, sum(total_exec_time) / 1000 AS seconds, sum(rows) AS rows
         FROM dujiang.pg_stat_statements
         WHERE queryid IS NOT NULL AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND NOT ",
@@ -343,26 +360,30 @@ impl Replica {
 async fn run(session: &Session, query: &Query, first: usize) -> Result<Vec<Sample>, PostgresError> {
     let rows = match session.prepared_rows("read metrics", query.sql).await {
         // `pg_stat_statements` may not be installed.
-        Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => Vec::new(),
+        Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => {
+            return Ok(Vec::new());
+        }
         rows => rows?,
     };
 
-    let mut samples = Vec::new();
-    for row in rows {
-        let label = |(index, name): (usize, &&'static str)| {
-            (*name, field::<String>(&row, index).unwrap_or_default())
-        };
-        let labels: Labels = query.labels.iter().enumerate().map(label).collect();
-        for number in 0..query.metrics.len() {
-            if let Some(value) = field(&row, labels.len() + number) {
+    let samples = rows.map(|row| {
+        let mut labels = Labels::new();
+        for &name in query.labels {
+            labels.push((name, row.get::<Option<String>>(name)?.unwrap_or_default()));
+        }
+
+        let mut samples = Vec::new();
+        for (family, (name, _)) in (first..).zip(query.metrics) {
+            if let Some(value) = row.get::<Option<f64>>(name)? {
                 samples.push(Sample {
-                    family: first + number,
+                    family,
                     labels: labels.clone(),
                     value,
                 });
             }
         }
-    }
+        Ok(samples)
+    })?;
 
-    Ok(samples)
+    Ok(samples.into_iter().flatten().collect())
 }

@@ -4,7 +4,6 @@ use dujiang_api::postgres::health::{Replay, ReplayMode};
 use dujiang_types::{Lsn, Position};
 use dujiang_unit::agent::Process;
 use dujiang_unit::damage::{Detector, ends_record};
-use tokio_postgres::SimpleQueryRow;
 
 /// The signs of damage and the WAL replay lag that the agent has observed for a replica's data directory. The value is
 /// reset when the data is replaced.
@@ -31,25 +30,6 @@ impl Monitor {
             detector: Detector::new(flushed),
             ..Self::default()
         }
-    }
-
-    /// Takes the number of checksum failures and the replay mode (running, paused or delayed) from a row of the
-    /// observation query.
-    pub(crate) fn record_row(&mut self, row: &SimpleQueryRow) {
-        let column = |name: &str| row.try_get(name).ok().flatten();
-        self.detector.checksum_failures(
-            column("checksum_failures")
-                .and_then(|count| count.parse().ok())
-                .unwrap_or(0),
-        );
-        self.is_replay_blocked = column("startup_waits_for").is_some_and(|event| {
-            event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&event)
-        });
-        self.mode = match (column("replay_paused"), column("replay_delay")) {
-            (Some("t"), _) => ReplayMode::Paused,
-            (_, Some("0") | None) => ReplayMode::Running,
-            _ => ReplayMode::Delayed,
-        };
     }
 
     pub(crate) fn measure_replay(&mut self, process: &Process, now_ms: u64) -> Option<Replay> {

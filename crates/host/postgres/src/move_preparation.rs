@@ -22,7 +22,7 @@ use crate::error::PostgresError;
 use crate::lifecycle::POLL;
 use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, flag, literal};
+use crate::sql::{Session, literal};
 use crate::state::Upstream;
 
 /// The longest time for which a move's target waits for the application's instances to warm up their sessions. The
@@ -64,7 +64,10 @@ impl Replica {
         let session = self.session().await?;
         let deadline = Instant::now() + CATCH_UP_MAX;
         while Instant::now() < deadline
-            && flag(&session.row("read the replay lag", IS_LAGGING).await?, 0)
+            && session
+                .row::<Option<bool>>("read the replay lag", IS_LAGGING)
+                .await?
+                == Some(true)
         {
             sleep(POLL).await;
         }
@@ -108,7 +111,7 @@ impl Replica {
         self.files.admit_to_standby(&self.settings, false)?;
 
         session
-            .row("reload the configuration", RELOAD)
+            .rows("reload the configuration", RELOAD)
             .await
             .inspect_err(|_| self.files.drift().needs_reload = true)?;
         waited
@@ -119,7 +122,7 @@ impl Replica {
         session: &Session,
         instances: usize,
     ) -> Result<(), PostgresError> {
-        session.row("reload the configuration", RELOAD).await?;
+        session.rows("reload the configuration", RELOAD).await?;
 
         let deadline = Instant::now() + WARM_UP_MAX;
         let warm = format!(

@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dujiang_api::postgres::health::ReplayMode;
 use dujiang_api::protocol::report::StandbyReport;
 use dujiang_service::lock;
 use dujiang_service::process::Priority;
 use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::agent::{Data, Process};
+use serde::Deserialize;
 use tokio::time::timeout;
-use tokio_postgres::SimpleQueryRow;
 
 use crate::config::sync_names;
 use crate::drift::{FENCE, SYNC_NAMES};
 use crate::error::PostgresError;
 use crate::health::REQUIRED_FILES;
 use crate::installation::Invocation as Tool;
+use crate::monitor::Monitor;
 use crate::replica::{Replica, SealCache};
-use crate::sql::{Session, field, flag};
+use crate::sql::Session;
 use crate::wal;
 
 /// The minimum time limit of an observation that follows a timeout. Such an observation needs longer, because it waits
@@ -31,27 +33,78 @@ const TIMEOUTS_PER_SESSION: u32 = 3;
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the state of a primary or a standby in one round trip.
-const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
-     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, \
-     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END, \
-     pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), \
-     startup_waits_for, receivers, \
-     (SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
-     current_setting('synchronous_standby_names'), current_setting('primary_conninfo'), \
-     current_setting('primary_slot_name'), \
-     (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
-     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
-     current_setting('recovery_min_apply_delay') AS replay_delay, \
-     has_readers FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_waits_for, \
-         count(*) FILTER (WHERE backend_type = 'walreceiver') AS receivers, \
-         bool_or(xact_start IS NOT NULL AND usesysid = to_regrole('dujiang_readonly')) AS has_readers \
-         FROM pg_stat_get_activity(NULL)) AS activity";
+const OBSERVE: &str = "SELECT pg_is_in_recovery() AS is_standby, \
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END AS flushed, \
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END AS segment, \
+    pg_last_wal_receive_lsn() AS received, pg_last_wal_replay_lsn() AS replayed, \
+    startup_waits_for, receivers, \
+    (SELECT status = 'streaming' FROM pg_stat_wal_receiver) IS TRUE AS is_streaming, \
+    current_setting('synchronous_standby_names') AS sync_names, current_setting('primary_conninfo') AS primary_conninfo, \
+    current_setting('primary_slot_name') AS primary_slot_name, \
+    (SELECT coalesce(sum(checksum_failures), 0) FROM pg_stat_database) AS checksum_failures, \
+    CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS is_replay_paused, \
+    current_setting('recovery_min_apply_delay') AS replay_delay, \
+    has_readers IS TRUE AS has_readers FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_waits_for, \
+    count(*) FILTER (WHERE backend_type = 'walreceiver') AS receivers, \
+    bool_or(xact_start IS NOT NULL AND usesysid = to_regrole('dujiang_readonly')) AS has_readers \
+    FROM pg_stat_get_activity(NULL)) AS activity";
+
+/// The row of [`OBSERVE`].
+#[derive(Deserialize)]
+struct Observation {
+    is_standby: bool,
+    /// `None` on a standby, like `segment`.
+    flushed: Option<Lsn>,
+    segment: Option<String>,
+    /// `None` until the server has streamed WAL.
+    received: Option<Lsn>,
+    /// `None` if the server has started without recovery.
+    replayed: Option<Lsn>,
+    /// The wait event of the process that replays WAL.
+    startup_waits_for: Option<String>,
+    receivers: u32,
+    is_streaming: bool,
+    sync_names: String,
+    primary_conninfo: String,
+    primary_slot_name: String,
+    checksum_failures: u64,
+    /// `None` on a primary.
+    is_replay_paused: Option<bool>,
+    replay_delay: String,
+    has_readers: bool,
+}
+
+impl Observation {
+    /// Tells the monitor the number of checksum failures, and how replay proceeds.
+    fn record(&self, monitor: &mut Monitor) {
+        monitor.detector.checksum_failures(self.checksum_failures);
+        monitor.is_replay_blocked = self.startup_waits_for.as_deref().is_some_and(|event| {
+            event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&event)
+        });
+        monitor.mode = if self.is_replay_paused == Some(true) {
+            ReplayMode::Paused
+        } else if self.replay_delay == "0" {
+            ReplayMode::Running
+        } else {
+            ReplayMode::Delayed
+        };
+    }
+}
 
 /// A query on a primary for each standby's name, streaming state, flushed position and lag. A standby that reports more
 /// WAL flushed than was sent to it has diverged, and does not count as streaming.
-const STANDBYS: &str = "SELECT application_name, state = 'streaming' AND flush_lsn <= sent_lsn, flush_lsn, \
-     greatest(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), flush_lsn), 0)::bigint \
-     FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
+const STANDBYS: &str = "SELECT application_name, (state = 'streaming' AND flush_lsn <= sent_lsn) IS TRUE AS is_streaming, flush_lsn, \
+    greatest(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), flush_lsn), 0)::bigint AS lag_bytes \
+    FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
+
+/// A row of [`STANDBYS`].
+#[derive(Deserialize)]
+struct Sender {
+    application_name: Option<String>,
+    is_streaming: bool,
+    flush_lsn: Lsn,
+    lag_bytes: u64,
+}
 
 /// Wait events of a startup process that has replayed all local WAL.
 const IDLE: [&str; 2] = ["RecoveryRetrieveRetryInterval", "RecoveryWalStream"];
@@ -126,32 +179,36 @@ impl Replica {
 
     async fn query_state(&self) -> Result<Process, PostgresError> {
         let session = self.session().await?;
-        let row = session
+        let row: Observation = session
             .prepared_row("observe the database", OBSERVE)
             .await?;
-        lock(&self.monitor).record_row(&row);
-        self.files.drift().has_readers = row.get("has_readers") == Some("t");
-        for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
-            self.files
-                .check_effective(name, field(&row, index).unwrap_or_default());
+        row.record(&mut lock(&self.monitor));
+        self.files.drift().has_readers = row.has_readers;
+        for (name, value) in [
+            (SYNC_NAMES, &row.sync_names),
+            ("primary_conninfo", &row.primary_conninfo),
+            ("primary_slot_name", &row.primary_slot_name),
+        ] {
+            self.files.check_effective(name, value.clone());
         }
 
-        if flag(&row, 0) {
+        if row.is_standby {
             self.standby(&row)
         } else {
             self.primary(&session, &row).await
         }
     }
 
-    fn standby(&self, row: &SimpleQueryRow) -> Result<Process, PostgresError> {
-        let received: Option<Lsn> = field(row, 3);
-        let replayed: Option<Lsn> = field(row, 4);
-        let wait_event: Option<String> = field(row, 5);
-        let receiving = field::<u32>(row, 6) != Some(0);
+    fn standby(&self, row: &Observation) -> Result<Process, PostgresError> {
+        let (received, replayed) = (row.received, row.replayed);
+        let receiving = row.receivers != 0;
 
         // The end of WAL is known if more was received than replayed. Otherwise more may be on disk until
         // replay becomes idle.
-        let idle = wait_event.is_some_and(|event| IDLE.contains(&event.as_str()));
+        let idle = row
+            .startup_waits_for
+            .as_deref()
+            .is_some_and(|event| IDLE.contains(&event));
         let end = if receiving || idle || received > replayed {
             received.max(replayed)
         } else {
@@ -170,7 +227,7 @@ impl Replica {
         Ok(Process::Standby {
             upstream: self.state().upstream.map(|upstream| upstream.dc),
             receiving,
-            streaming: flag(row, 7),
+            streaming: row.is_streaming,
             position,
             replayed,
         })
@@ -179,24 +236,23 @@ impl Replica {
     async fn primary(
         &self,
         session: &Session,
-        row: &SimpleQueryRow,
+        row: &Observation,
     ) -> Result<Process, PostgresError> {
         let state = self.state();
-        let name: Option<String> = field(row, 2);
-        let timeline = name.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
+        let timeline = row
+            .segment
+            .as_deref()
+            .and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
         let position = timeline
-            .zip(field(row, 1))
+            .zip(row.flushed)
             .map(|(timeline, flushed)| Position { timeline, flushed });
-        let names: Option<String> = field(row, 8);
         let applied = state
             .sync_set
-            .filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
+            .filter(|set| row.sync_names == sync_names(Some(set)));
 
         // Read on primaries only: a standby must remain electable if the fence was dropped.
-        let fence = session
-            .prepared_row("read the fence", "SELECT max(epoch) FROM dujiang.fence")
-            .await?;
-        let epoch = Epoch(field(&fence, 0).unwrap_or_default());
+        let fence = "SELECT greatest(max(epoch), 0) FROM dujiang.fence";
+        let epoch = Epoch(session.prepared_row("read the fence", fence).await?);
         if state.open && state.primary_epoch != Some(epoch) {
             self.files.drift().record(FENCE, "changed epoch");
         }
@@ -259,18 +315,21 @@ impl Replica {
 pub(crate) async fn standbys(
     session: &Session,
 ) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
-    let rows = session.prepared_rows("list the standbys", STANDBYS).await?;
-    let parse = |row: &SimpleQueryRow| {
+    let senders: Vec<Sender> = session
+        .prepared_rows("list the standbys", STANDBYS)
+        .await?
+        .all()?;
+    let parse = |sender: Sender| {
         let report = StandbyReport {
-            streaming: flag(row, 1),
-            flushed: field(row, 2)?,
-            lag_bytes: field(row, 3).unwrap_or_default(),
+            streaming: sender.is_streaming,
+            flushed: sender.flush_lsn,
+            lag_bytes: sender.lag_bytes,
         };
         // Skips base backups, whose names are not data center names.
-        Some((field(row, 0)?, report))
+        Some((sender.application_name?.parse::<DcId>().ok()?, report))
     };
 
-    Ok(rows.iter().filter_map(parse).collect())
+    Ok(senders.into_iter().filter_map(parse).collect())
 }
 
 /// The contents of PostgreSQL's control file, as printed by `pg_controldata`: the cluster's state, system identifier

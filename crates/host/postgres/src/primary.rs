@@ -15,7 +15,8 @@
 use std::time::Duration;
 
 use dujiang_api::unit::SyncSet;
-use dujiang_types::{Epoch, Lsn};
+use dujiang_types::Epoch;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};
@@ -24,7 +25,7 @@ use crate::error::{PostgresError, file_error};
 use crate::lifecycle::poll_pause;
 use crate::observe::standbys;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, WRITE_PROBE, field, flag, literal};
+use crate::sql::{Session, WRITE_PROBE, literal};
 use crate::state::State;
 use crate::unproven_promotion::UnprovenPromotion;
 use crate::wal;
@@ -103,18 +104,13 @@ impl Replica {
         })
         .await?;
         session
-            .row("request the promotion", "SELECT pg_promote(false)")
+            .rows("request the promotion", "SELECT pg_promote(false)")
             .await?;
 
         // Includes replay of the remaining WAL, and ends before the controller's deadline.
         let started = Instant::now();
         let deadline = started + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
-        while flag(
-            &session
-                .row("watch the promotion", "SELECT pg_is_in_recovery()")
-                .await?,
-            0,
-        ) {
+        while session.is_in_recovery().await? {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("promote"));
             }
@@ -122,11 +118,11 @@ impl Replica {
         }
 
         let sql = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
-        let name: Option<String> = field(&session.row("read the new timeline", sql).await?, 0);
-        if name != Some(format!("{timeline:08X}")) {
+        let name: String = session.row("read the new timeline", sql).await?;
+        if name != format!("{timeline:08X}") {
             // The fence keeps its old epoch, so the state machine stops this primary.
             return Err(PostgresError::State(format!(
-                "promoted to timeline {name:?} instead of {timeline}"
+                "promoted to timeline {name} instead of {timeline}"
             )));
         }
 
@@ -199,7 +195,7 @@ impl Replica {
     /// has loaded the setting and has signalled all its children.
     async fn apply_set(&self, session: &Session, state: &State) -> Result<(), PostgresError> {
         self.files.write(&self.settings, state)?;
-        session.row("reload the configuration", RELOAD).await?;
+        session.rows("reload the configuration", RELOAD).await?;
 
         let started = Instant::now();
         while !has_set(session, state.sync_set.as_ref()).await? {
@@ -220,8 +216,15 @@ impl Replica {
         set: &SyncSet,
         restart_all: bool,
     ) -> Result<(), PostgresError> {
-        const SENDERS: &str = "SELECT pid, application_name, sync_priority > 0 FROM pg_stat_replication \
-                               WHERE state IN ('streaming', 'catchup')";
+        #[derive(Deserialize)]
+        struct Sender {
+            pid: i32,
+            application_name: Option<String>,
+            is_synchronous: bool,
+        }
+
+        const SENDERS: &str = "SELECT pid, application_name, (sync_priority > 0) IS TRUE AS is_synchronous \
+                               FROM pg_stat_replication WHERE state IN ('streaming', 'catchup')";
         if restart_all {
             // A sender's quorum size is not observable, so all senders are restarted.
             session
@@ -236,16 +239,16 @@ impl Replica {
         let has_quorum =
             set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
         loop {
-            let rows = session.rows("list the WAL senders", SENDERS).await?;
-            let outdated: Vec<i32> = rows
+            let senders: Vec<Sender> =
+                session.rows("list the WAL senders", SENDERS).await?.all()?;
+            let outdated: Vec<i32> = senders
                 .iter()
-                .filter(|row| {
-                    let name: Option<String> = field(row, 1);
-                    let member =
-                        name.is_some_and(|name| set.members.iter().any(|dc| dc.as_str() == name));
-                    flag(row, 2) != (member && has_quorum)
+                .filter(|sender| {
+                    let name = sender.application_name.as_deref();
+                    let member = set.members.iter().any(|dc| Some(dc.as_str()) == name);
+                    sender.is_synchronous != (member && has_quorum)
                 })
-                .filter_map(|row| field(row, 0))
+                .map(|sender| sender.pid)
                 .collect();
             if outdated.is_empty() {
                 return Ok(());
@@ -281,11 +284,7 @@ impl Replica {
             .rows("write the confirming commit", WRITE_PROBE)
             .await?;
 
-        let row = session
-            .row("read the flush LSN", "SELECT pg_current_wal_flush_lsn()")
-            .await?;
-        let end: Lsn = field(&row, 0)
-            .ok_or_else(|| PostgresError::State("the server returned no flush LSN".to_owned()))?;
+        let end = session.flush_lsn().await?;
         let started = Instant::now();
         let deadline = started + CONFIRM_TIMEOUT;
 
@@ -323,7 +322,11 @@ impl Replica {
             "SELECT count(error) = 0 AND bool_or({} = ANY (user_name)) FROM pg_hba_file_rules",
             literal(self.settings.application.as_str())
         );
-        if flag(&session.row("verify pg_hba.conf", &admits).await?, 0) {
+        if session
+            .row::<Option<bool>>("verify pg_hba.conf", &admits)
+            .await?
+            == Some(true)
+        {
             Ok(())
         } else {
             Err(PostgresError::State(
@@ -375,6 +378,6 @@ impl Replica {
 /// Whether the session's `synchronous_standby_names` has the value that `set` requires.
 async fn has_set(session: &Session, set: Option<&SyncSet>) -> Result<bool, PostgresError> {
     let sql = "SELECT current_setting('synchronous_standby_names')";
-    let row = session.row("read the sync set", sql).await?;
-    Ok(field::<String>(&row, 0) == Some(sync_names(set)))
+    let names: String = session.row("read the sync set", sql).await?;
+    Ok(names == sync_names(set))
 }

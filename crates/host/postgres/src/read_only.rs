@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::settings::{
     ROLE_DBA, ROLE_DECLARED, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION,
 };
-use crate::sql::{Session, field, identifier};
+use crate::sql::{Session, identifier};
 
 /// A pattern for the built-in functions that any role may execute by default, and that affect other sessions.
 const SIDE_EFFECTS: &str = "^(pg_(try_)?advisory_.*|pg_notify|pg_logical_emit_message|pg_(cancel|terminate)_backend\
@@ -54,10 +54,7 @@ pub(crate) async fn end_notification_backlog(session: &Session) -> Result<bool, 
             "SELECT pid, pg_terminate_backend(pid, {wait_ms}) FROM pg_stat_activity
              WHERE (usename = '{ROLE_READ_ONLY}' OR starts_with(usename, 'dujiang_feed_')) AND {MAY_FILL_QUEUE}"
         );
-        for pid in session
-            .column::<i32>("terminate sessions", &terminate)
-            .await?
-        {
+        for pid in session.terminate("terminate sessions", &terminate).await? {
             tracing::warn!(
                 pid,
                 "terminating a read-only session, because notifications pile up"
@@ -100,11 +97,12 @@ impl Replica {
         session: &Session,
     ) -> Result<(), PostgresError> {
         let query = interfering_sql("usesysid IS NOT DISTINCT FROM to_regrole('dujiang_readonly')");
-        let rows = session
+        let pids: Vec<Option<i32>> = session
             .prepared_rows("list interfering readers", &query)
-            .await?;
+            .await?
+            .all()?;
 
-        for pid in rows.iter().filter_map(|row| field::<i32>(row, 0)) {
+        for pid in pids.into_iter().flatten() {
             tracing::warn!(unit = %self.settings.unit, pid, "terminating a read-only session that interferes with others");
             // It fails only if the session has already ended.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use dujiang_database::report::ReindexOutcome;
+use serde::Deserialize;
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use crate::dependencies::{WITH_COLLATIONS, record_mismatches};
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::sql::{NO_EXCLUSION, Session, field, literal};
+use crate::sql::{NO_EXCLUSION, Session, literal};
 
 /// The time limit for reindexing one index, or for checking the rows of one partition.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -30,9 +31,9 @@ const OBSTACLES_MAX: usize = 10;
 /// The catalog names the collation of a text column only. An expression, a predicate, `jsonb`, and the types that consist of
 /// other types can compare text too, so their indexes are always included.
 const INDEXES: &str = "
-    SELECT indexrelid::regclass, left(format('SELECT %1$s, count(*) FROM %2$s%3$s GROUP BY %1$s HAVING count(*) > 1',
+    SELECT indexrelid::regclass AS index, left(format('SELECT %1$s, count(*) FROM %2$s%3$s GROUP BY %1$s HAVING count(*) > 1',
         (SELECT string_agg(pg_get_indexdef(indexrelid, key, true), ', ' ORDER BY key) FROM generate_series(1, indnkeyatts) AS key),
-        indrelid::regclass, ' WHERE ' || pg_get_expr(indpred, indrelid)), 500)
+        indrelid::regclass, ' WHERE ' || pg_get_expr(indpred, indrelid)), 500) AS duplicates
     FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
     WHERE EXISTS (TABLE mismatched) AND relkind = 'i' AND relpersistence <> 't' AND indisvalid
         AND relnamespace NOT IN ('pg_catalog'::regnamespace, 'pg_toast'::regnamespace)
@@ -45,7 +46,7 @@ const INDEXES: &str = "
 /// SQL that lists each range partition whose bounds use a collation with a changed library, and the condition that the
 /// partition's rows must meet. [`misplaced_rows`] uses the list to find rows that now belong in another partition.
 const PARTITIONS: &str = "
-    SELECT DISTINCT relid, pg_get_partition_constraintdef(relid)
+    SELECT DISTINCT relid AS partition, pg_get_partition_constraintdef(relid) AS condition
     FROM pg_partitioned_table, pg_partition_tree(partrelid) JOIN pg_class ON pg_class.oid = relid
     WHERE partstrat = 'r' AND partcollation::oid[] && ARRAY(TABLE mismatched) AND relkind = 'r' AND relpersistence <> 't'";
 
@@ -64,6 +65,12 @@ impl Replica {
     /// An object that cannot be repaired, such as a unique index with duplicate keys, becomes an obstacle in the
     /// outcome. The other indexes are still reindexed, but the collation stays mismatched.
     pub async fn reindex_collations(&self) -> Result<ReindexOutcome, PostgresError> {
+        #[derive(Deserialize)]
+        struct Index {
+            index: String,
+            duplicates: String,
+        }
+
         // One session does everything, so all steps use the same library.
         let session = self.index_expression_session().await?;
         record_mismatches(&session).await?;
@@ -75,9 +82,11 @@ impl Replica {
 
         session.rows("configure the session", LOCK_SETTINGS).await?;
         let list = format!("{WITH_COLLATIONS} {INDEXES}");
-        for row in session.rows("list the indexes to rebuild", &list).await? {
-            let index: String = field(&row, 0).unwrap_or_default();
-            let duplicates: String = field(&row, 1).unwrap_or_default();
+        let indexes: Vec<Index> = session
+            .rows("list the indexes to rebuild", &list)
+            .await?
+            .all()?;
+        for Index { index, duplicates } in indexes {
             match rebuild(&session, &index).await {
                 Ok(()) => outcome.indexes += 1,
                 // If the size check has terminated the session, the restriction names the remedy.
@@ -166,20 +175,32 @@ fn explain(index: &str, duplicates: &str, error: PostgresError) -> Result<String
 /// Describes each range partition that has a row which, under the new collation order, belongs in another partition. A
 /// reindex cannot repair such rows, so each is an obstacle that keeps the collation mismatched.
 async fn misplaced_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Partition {
+        partition: String,
+        condition: Option<String>,
+    }
+
     // The planner would otherwise take the partition's bounds as proof that there is no such row.
     session.rows("configure the session", NO_EXCLUSION).await?;
 
     let mut obstacles = Vec::new();
     let list = format!("{WITH_COLLATIONS} {PARTITIONS}");
-    for row in session.rows("list the partitions", &list).await? {
+    let partitions: Vec<Partition> = session.rows("list the partitions", &list).await?.all()?;
+    for Partition {
+        partition,
+        condition,
+    } in partitions
+    {
         // A default partition without siblings has no condition.
-        let (Some(partition), Some(condition)) = (row.get(0), row.get(1)) else {
+        let Some(condition) = condition else {
             continue;
         };
 
-        let query = format!("SELECT 1 FROM ONLY {partition} WHERE NOT ({condition}) LIMIT 1");
+        let query =
+            format!("SELECT 1 AS found FROM ONLY {partition} WHERE NOT ({condition}) LIMIT 1");
         let misplaced = session
-            .application_rows(SCAN_TIMEOUT, "check a partition", 1, &query)
+            .application_rows(SCAN_TIMEOUT, "check a partition", &["found"], &query)
             .await?;
         if !misplaced.is_empty() {
             obstacles.push(format!(

@@ -282,7 +282,7 @@ impl Replica {
     pub(crate) async fn reload(&self, session: &Session) -> Result<(), PostgresError> {
         self.files.write(&self.settings, &self.state())?;
         session
-            .row("reload the configuration", RELOAD)
+            .rows("reload the configuration", RELOAD)
             .await
             .map(drop)
     }

@@ -21,6 +21,7 @@ use dujiang_api::postgres::health::RepairStep;
 use dujiang_service::{files, lock};
 use dujiang_types::Lsn;
 use nix::sys::statvfs::statvfs;
+use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::Repository;
@@ -31,7 +32,7 @@ use crate::partial_segments::CHECK_TIMEOUT;
 use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::repair::Sample;
 use crate::replica::Replica;
-use crate::sql::{STATEMENT_TIMEOUT, Session, field, literal};
+use crate::sql::{STATEMENT_TIMEOUT, Session, literal};
 use crate::standby::upstream_history;
 use crate::state::{State, Upstream};
 use crate::wal::{self, History, SEGMENT_BYTES};
@@ -105,7 +106,7 @@ impl<'a> Rewind<'a> {
             }
         };
 
-        let copied_until = flush_lsn(primary).await?;
+        let copied_until = primary.flush_lsn().await?;
         self.run_pg_rewind(from).await?;
         self.install_fetched_wal().await?;
 
@@ -116,7 +117,7 @@ impl<'a> Rewind<'a> {
         );
         primary.rows("advance the slot", &advance).await?;
 
-        let consistent_at = flush_lsn(primary).await?;
+        let consistent_at = primary.flush_lsn().await?;
         self.catch_up(from, redo, consistent_at).await?;
         self.replica
             .update_state(|state| state.broken = false)
@@ -132,20 +133,26 @@ impl<'a> Rewind<'a> {
     /// not retain. Returns the WAL position at which that replay will begin. Fails if a segment exists nowhere, or the
     /// disk has too little room.
     async fn collect_wal(self, primary: &Session, fork: Option<Lsn>) -> Result<Lsn, PostgresError> {
+        #[derive(Deserialize)]
+        struct Control {
+            system_identifier: i64,
+            timeline_id: u32,
+        }
+
         let Some(fork) = fork else {
             return Ok(self.replica.control_data().await?.redo);
         };
 
         let sql = "SELECT system_identifier, timeline_id FROM pg_control_system(), pg_control_checkpoint()";
-        let control = primary.row("read the upstream's control file", sql).await?;
+        let control: Control = primary.row("read the upstream's control file", sql).await?;
         let sources = WalSources {
             primary,
             history: upstream_history(primary).await?,
-            system: field(&control, 0).unwrap_or_default(),
+            system: control.system_identifier,
         };
 
         // Until its first checkpoint, a promoted server's control file names the old timeline, which misleads `pg_rewind`.
-        if field(&control, 1) != Some(sources.history.timeline) {
+        if control.timeline_id != sources.history.timeline {
             primary
                 .rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT")
                 .await?;
@@ -215,10 +222,12 @@ impl<'a> Rewind<'a> {
         primary.rows("drop an old slot", &release).await?;
         self.replica.ensure_slot(primary).await?;
 
-        let row = primary
+        let restart: Option<Lsn> = primary
             .row("read the slot", &format!("SELECT restart_lsn {slot}"))
             .await?;
-        let restart: Lsn = field(&row, 0).ok_or_else(no_position)?;
+        let restart = restart.ok_or_else(|| {
+            PostgresError::State("the server returned no WAL position".to_owned())
+        })?;
         Ok(restart.0 / SEGMENT_BYTES)
     }
 
@@ -435,13 +444,6 @@ impl<'a> Rewind<'a> {
     }
 }
 
-async fn flush_lsn(primary: &Session) -> Result<Lsn, PostgresError> {
-    let row = primary
-        .row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
-        .await?;
-    field(&row, 0).ok_or_else(no_position)
-}
-
 /// The content of a segment in the primary's `pg_wal`; `None` if the primary has removed the file.
 async fn read_segment(primary: &Session, name: &str) -> Result<Option<Vec<u8>>, PostgresError> {
     let operation = "read a WAL segment";
@@ -462,8 +464,4 @@ fn move_files(from: &Path, to: &Path) -> std::io::Result<()> {
     }
 
     files::sync_dir(to)
-}
-
-fn no_position() -> PostgresError {
-    PostgresError::State("the server returned no WAL position".to_owned())
 }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use dujiang_api::unit::migration::Migration;
 use dujiang_database::schema::{Definitions, SchemaObjects, SchemaState, checksum};
+use serde::Deserialize;
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::sql::{Session, field, identifier, literal};
+use crate::sql::{Session, identifier, literal};
 
 /// The time limit of a schema migration, which is long because a migration may rewrite a table.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -36,7 +37,7 @@ pub(crate) const IS_APPLICATION_SCHEMA: &str =
 /// The application's objects, without partitions. A definition omits whatever PostgreSQL versions print differently, such as expressions.
 async fn objects(session: &Session) -> Result<SchemaObjects, PostgresError> {
     let query = "
-        SELECT 'relation ' || name, relkind::text FROM tables
+        SELECT 'relation ' || name AS object, relkind::text AS definition FROM tables
         UNION ALL SELECT concat('column ', name, '.', attname), concat_ws(' ', format_type(atttypid, atttypmod), attnotnull, atthasdef)
             FROM tables JOIN pg_attribute ON attrelid = tables.oid AND attnum > 0 AND NOT attisdropped
         UNION ALL SELECT 'index ' || indexrelid::regclass, concat_ws(' ', name, indisunique, indnatts)
@@ -53,17 +54,21 @@ async fn objects(session: &Session) -> Result<SchemaObjects, PostgresError> {
 
 /// The complete definitions of the application's objects, which only servers of one major version print alike.
 async fn definitions(session: &Session) -> Result<Definitions, PostgresError> {
-    let version = "SELECT current_setting('server_version_num')::int / 10000";
-    let version = session.row("read the version", version).await?;
-
     Ok(Definitions {
-        major_version: field(&version, 0).unwrap_or_default(),
+        major_version: session.major_version().await?,
         objects: read_objects(session, concat!(",", include_str!("definitions.sql"))).await?,
     })
 }
 
 /// Runs a `query` for names and definitions, after a `WITH` clause that defines the application's `schemas` and `tables`.
 async fn read_objects(session: &Session, query: &str) -> Result<SchemaObjects, PostgresError> {
+    #[derive(Deserialize)]
+    struct Object {
+        object: Option<String>,
+        /// `None` if the object was dropped during the query.
+        definition: Option<String>,
+    }
+
     let sql = format!(
         "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}),
         tables AS (SELECT oid, oid::regclass AS name, relkind FROM pg_class
@@ -71,12 +76,13 @@ async fn read_objects(session: &Session, query: &str) -> Result<SchemaObjects, P
         {query}"
     );
 
-    let rows = session
+    let rows: Vec<Object> = session
         .rows_within(CATALOG_TIMEOUT, "read the schema", &sql)
-        .await?;
+        .await?
+        .all()?;
     Ok(rows
-        .iter()
-        .filter_map(|row| Some((field(row, 0)?, field(row, 1)?)))
+        .into_iter()
+        .filter_map(|row| row.object.zip(row.definition))
         .collect())
 }
 
@@ -91,6 +97,13 @@ impl Replica {
 
     /// The applied migrations and the objects of the application.
     pub async fn schema_state(&self) -> Result<SchemaState, PostgresError> {
+        // The application can alter the table.
+        #[derive(Deserialize)]
+        struct Applied {
+            version: Option<i64>,
+            checksum: Option<String>,
+        }
+
         let session = self.maintenance_session().await?;
         let mut state = SchemaState {
             objects: objects(&session).await?,
@@ -98,12 +111,13 @@ impl Replica {
             ..SchemaState::default()
         };
         if state.has_migration_table() {
-            let rows = session
+            let rows: Vec<Applied> = session
                 .rows("list the applied migrations", &self.applied_sql())
-                .await?;
+                .await?
+                .all()?;
             state.applied = rows
-                .iter()
-                .filter_map(|row| Some((field(row, 0)?, field(row, 1)?)))
+                .into_iter()
+                .filter_map(|row| row.version.zip(row.checksum))
                 .collect();
         }
 
@@ -113,7 +127,7 @@ impl Replica {
     fn applied_sql(&self) -> String {
         let component = literal(self.settings.application.as_str());
         format!(
-            "SELECT version, encode(checksum, 'hex') FROM public.dujiang_migrations WHERE component = {component}"
+            "SELECT version, encode(checksum, 'hex') AS checksum FROM public.dujiang_migrations WHERE component = {component}"
         )
     }
 
@@ -229,10 +243,9 @@ impl Replica {
 
         let invalid = "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE NOT indisvalid AND relkind = 'i' AND pg_has_role(relowner, 'USAGE')";
-        let rows = session.rows("list invalid indexes", invalid).await?;
-        let drops: Vec<String> = rows
+        let indexes: Vec<String> = session.column("list invalid indexes", invalid).await?;
+        let drops: Vec<String> = indexes
             .iter()
-            .filter_map(|row| field::<String>(row, 0))
             .map(|index| format!("DROP INDEX CONCURRENTLY {index}"))
             .collect();
 

@@ -10,6 +10,7 @@ use dujiang_types::ids::multirange;
 use dujiang_types::validation::join;
 use dujiang_types::{SlotRange, tolerant};
 use dujiang_unit::controller::mismatch;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
@@ -17,7 +18,7 @@ use crate::feed::lineage as feeds;
 use crate::materialized_views::refresh_populated;
 use crate::replica::Replica;
 use crate::settings::ROLE_DBA;
-use crate::sql::{Session, WRITE_PROBE, field, flag, literal};
+use crate::sql::{Session, WRITE_PROBE, literal};
 
 /// How long the application's sessions may take to end after they were terminated. A session ends at once unless it is
 /// blocked on I/O.
@@ -45,26 +46,35 @@ impl Replica {
     /// Reads from the database's fence which routing slots it admits requests for, which slots its data holds, and
     /// whether a split's cleanup or an import is pending. `None` before the unit's first transfer or restore.
     pub async fn fence_state(&self) -> Result<Option<FenceState>, PostgresError> {
+        #[derive(Deserialize)]
+        struct Fence {
+            generation: u64,
+            admitted: Option<String>,
+            owned: Option<String>,
+            needs_cleanup: bool,
+            import: Option<String>,
+        }
+
         let ranges = |column: &str| {
             format!(
                 "(SELECT string_agg(lower(part) || '-' || (upper(part) - 1), ',') FROM unnest({column}) AS part)"
             )
         };
         let sql = format!(
-            "SELECT generation, {}, {}, needs_cleanup, import FROM dujiang.slots",
+            "SELECT generation, {} AS admitted, {} AS owned, needs_cleanup, import FROM dujiang.slots",
             ranges("admitted"),
             ranges("owned")
         );
 
         let session = self.session().await?;
-        let row = session.rows("read the fence's slots", &sql).await?.pop();
-        Ok(row.map(|row| FenceState {
-            generation: field(&row, 0).unwrap_or_default(),
-            admitted: parse_ranges(row.get(1)),
-            owned: parse_ranges(row.get(2)),
-            needs_cleanup: flag(&row, 3),
+        let rows = session.rows("read the fence's slots", &sql).await?;
+        Ok(rows.first::<Fence>()?.map(|row| FenceState {
+            generation: row.generation,
+            admitted: parse_ranges(row.admitted.as_deref()),
+            owned: parse_ranges(row.owned.as_deref()),
+            needs_cleanup: row.needs_cleanup,
             import: row
-                .get(4)
+                .import
                 .and_then(|json| tolerant::from_slice(json.as_bytes()).ok()),
         }))
     }
@@ -81,6 +91,12 @@ impl Replica {
         unit: &Unit,
         hooks: Option<&SplitHooks>,
     ) -> Result<(), PostgresError> {
+        #[derive(Deserialize)]
+        struct Fence {
+            is_current: bool,
+            keeps_all: bool,
+        }
+
         let Some((generation, admitted)) = unit.fenced_slots() else {
             return Ok(());
         };
@@ -91,14 +107,20 @@ impl Replica {
         let shared = self.session().await?;
         let admitted = slots_sql(admitted);
         let owned = slots_sql(&unit.spec.slots);
-        let state =
-            format!("SELECT generation >= {generation}, owned <@ {owned} FROM dujiang.slots");
-        let row = shared.rows("read the fence's slots", &state).await?.pop();
+        let state = format!(
+            "SELECT generation >= {generation} AS is_current, owned <@ {owned} AS keeps_all FROM dujiang.slots"
+        );
+        let fence: Option<Fence> = shared
+            .rows("read the fence's slots", &state)
+            .await?
+            .first()?;
 
-        match row.map(|row| (flag(&row, 0), flag(&row, 1))) {
-            Some((true, _)) => return self.update_dba_login(&shared, generation, is_repair).await,
+        match fence {
+            Some(fence) if fence.is_current => {
+                return self.update_dba_login(&shared, generation, is_repair).await;
+            }
             // A shadow has no slots, but keeps all its data.
-            Some((_, false)) if !unit.spec.slots.is_empty() => {
+            Some(fence) if !fence.keeps_all && !unit.spec.slots.is_empty() => {
                 let session = self.maintenance_session().await?;
                 self.release_slots(&session, hooks, &owned, false).await?;
             }
@@ -172,10 +194,13 @@ impl Replica {
         let claim = format!(
             "BEGIN; SELECT owned - {kept} FROM dujiang.slots WHERE NOT owned <@ {kept} FOR UPDATE"
         );
-        let row = session.rows("lock the fence's slots", &claim).await?.pop();
+        let lost: Option<String> = session
+            .rows("lock the fence's slots", &claim)
+            .await?
+            .first()?;
 
-        if let Some(row) = row {
-            let lost = literal(row.get(0).unwrap_or_default());
+        if let Some(lost) = lost {
+            let lost = literal(&lost);
             let record = format!(
                 "UPDATE dujiang.slots SET owned = owned * {kept}, released = released + (owned - {kept})"
             );
@@ -340,7 +365,8 @@ impl Replica {
         let rows = session
             .rows_within(HOOK_TIMEOUT, "run the application's cleanup hook", &call)
             .await?;
-        if !rows.first().is_some_and(|row| flag(row, 0)) {
+        // The application chooses the hook's result type. Only true asks for another batch.
+        if rows.first::<Option<String>>()?.flatten().as_deref() != Some("t") {
             refresh_populated(session).await?;
             let finish = "RESET ROLE; SET LOCAL search_path = pg_catalog, pg_temp; UPDATE dujiang.slots SET needs_cleanup = false";
             session.rows("record the cleanup", finish).await?;

@@ -12,13 +12,17 @@ use std::time::Duration;
 
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
+use dujiang_types::Lsn;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Client, Config, NoTls};
 
 use crate::error::{PostgresError, file_error};
+use crate::rows::Rows;
 
 /// The time limit for opening a database connection, including TLS and authentication.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -191,13 +195,13 @@ impl Session {
         self.client.is_closed()
     }
 
-    /// Runs SQL within the default time limit of ten seconds, and returns its rows as text. `operation` names the
+    /// Runs SQL within the default time limit of ten seconds, and returns its rows. `operation` names the
     /// attempt in error messages, such as `read the version`.
     pub(crate) async fn rows(
         &self,
         operation: &'static str,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    ) -> Result<Rows, PostgresError> {
         self.rows_within(STATEMENT_TIMEOUT, operation, sql).await
     }
 
@@ -220,18 +224,12 @@ impl Session {
         limit: Duration,
         operation: &'static str,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    ) -> Result<Rows, PostgresError> {
         let messages = timeout(limit, self.client.simple_query(sql)).await;
         let messages = messages
             .map_err(|_| PostgresError::Timeout(operation))?
             .map_err(|source| PostgresError::Sql { operation, source })?;
-        Ok(messages
-            .into_iter()
-            .filter_map(|message| match message {
-                SimpleQueryMessage::Row(row) => Some(row),
-                _ => None,
-            })
-            .collect())
+        Ok(Rows::new(operation, messages))
     }
 
     /// Runs a `statement` that needs an exclusive lock on a table in use, and retries while the table is locked. Returns
@@ -270,18 +268,14 @@ impl Session {
             .map(drop)
     }
 
-    /// The first column of a query's rows, without nulls.
-    pub(crate) async fn column<T: std::str::FromStr>(
+    /// The values of a query with one column, without nulls.
+    pub(crate) async fn column<T: DeserializeOwned>(
         &self,
         operation: &'static str,
         sql: &str,
     ) -> Result<Vec<T>, PostgresError> {
-        Ok(self
-            .rows_within(COMMIT_TIMEOUT, operation, sql)
-            .await?
-            .iter()
-            .filter_map(|row| field(row, 0))
-            .collect())
+        let values: Vec<Option<T>> = self.rows(operation, sql).await?.all()?;
+        Ok(values.into_iter().flatten().collect())
     }
 
     /// Whether a query returns a row.
@@ -290,15 +284,12 @@ impl Session {
         operation: &'static str,
         query: &str,
     ) -> Result<bool, PostgresError> {
-        Ok(flag(
-            &self
-                .row(operation, &format!("SELECT EXISTS ({query})"))
-                .await?,
-            0,
-        ))
+        self.row(operation, &format!("SELECT EXISTS ({query})"))
+            .await
     }
 
-    /// Runs a query of `columns` columns on the application's tables, with the application's privileges only.
+    /// Runs a query on the application's tables, with the application's privileges only. Returns the named `columns`,
+    /// which are cast to text.
     ///
     /// Planning or running such a query can call the application's code (views, index expressions, casts). `SET ROLE`
     /// would not contain that code, which could reset the role; a `SECURITY DEFINER` function forbids the reset. The
@@ -307,20 +298,17 @@ impl Session {
         &self,
         limit: Duration,
         operation: &'static str,
-        columns: usize,
+        columns: &[&str],
         query: &str,
-    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    ) -> Result<Rows, PostgresError> {
         let list = |suffix: &str| {
-            (0..columns)
-                .map(|index| format!("c{index}{suffix}"))
+            columns
+                .iter()
+                .map(|name| identifier(name) + suffix)
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        let as_text = literal(&format!(
-            "SELECT {} FROM ({query}) AS q ({})",
-            list("::text"),
-            list("")
-        ));
+        let as_text = literal(&format!("SELECT {} FROM ({query}) AS q", list("::text")));
 
         let sql = format!(
             "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
@@ -339,7 +327,7 @@ impl Session {
         &self,
         operation: &'static str,
         query: &str,
-    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    ) -> Result<Rows, PostgresError> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(query);
         if !lock(&self.prepared).contains(&hash) {
             // A concurrent or cancelled call may have prepared it already.
@@ -358,31 +346,55 @@ impl Session {
     }
 
     /// Like [`Self::prepared_rows`], for a query that returns exactly one row.
-    pub(crate) async fn prepared_row(
+    pub(crate) async fn prepared_row<T: DeserializeOwned>(
         &self,
         operation: &'static str,
         query: &str,
-    ) -> Result<SimpleQueryRow, PostgresError> {
-        only_row(operation, self.prepared_rows(operation, query).await?)
+    ) -> Result<T, PostgresError> {
+        self.prepared_rows(operation, query).await?.one()
     }
 
-    /// Runs one statement that returns exactly one row.
-    pub(crate) async fn row(
+    /// Runs SQL that returns exactly one row, and reads the row as a struct or as a single value.
+    pub(crate) async fn row<T: DeserializeOwned>(
         &self,
         operation: &'static str,
         sql: &str,
-    ) -> Result<SimpleQueryRow, PostgresError> {
-        only_row(operation, self.rows(operation, sql).await?)
+    ) -> Result<T, PostgresError> {
+        self.rows(operation, sql).await?.one()
     }
-}
 
-fn only_row(
-    operation: &str,
-    mut rows: Vec<SimpleQueryRow>,
-) -> Result<SimpleQueryRow, PostgresError> {
-    rows.pop().ok_or_else(|| {
-        PostgresError::State(format!("cannot {operation}: the query returned no row"))
-    })
+    /// Runs statements of the form `SELECT pid, pg_terminate_backend(pid)`, and returns the process IDs.
+    pub(crate) async fn terminate(
+        &self,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<Vec<i32>, PostgresError> {
+        #[derive(Deserialize)]
+        struct Terminated {
+            /// `None` for a lock of a prepared transaction.
+            pid: Option<i32>,
+        }
+
+        let rows: Vec<Terminated> = self.rows(operation, sql).await?.all()?;
+        Ok(rows.into_iter().filter_map(|row| row.pid).collect())
+    }
+
+    /// The server's major version, such as 15.
+    pub(crate) async fn major_version(&self) -> Result<u32, PostgresError> {
+        let sql = "SELECT current_setting('server_version_num')::int / 10000";
+        self.row("read the version", sql).await
+    }
+
+    /// Whether the server is a standby.
+    pub(crate) async fn is_in_recovery(&self) -> Result<bool, PostgresError> {
+        self.row("read the recovery state", "SELECT pg_is_in_recovery()")
+            .await
+    }
+
+    /// The end of the WAL that the server has flushed. Fails on a standby.
+    pub(crate) async fn flush_lsn(&self) -> Result<Lsn, PostgresError> {
+        self.row("read the WAL position", FLUSH_LSN).await
+    }
 }
 
 fn config(role: &str, password: &str, database: &str) -> Config {
@@ -397,16 +409,6 @@ fn config(role: &str, password: &str, database: &str) -> Config {
     config
 }
 
-/// Parses a column. `None` if it is null, missing or malformed.
-pub(crate) fn field<T: std::str::FromStr>(row: &SimpleQueryRow, index: usize) -> Option<T> {
-    row.try_get(index).ok().flatten()?.parse().ok()
-}
-
-/// Whether the boolean column at `index` of a result row is true. A null or missing column counts as false.
-pub(crate) fn flag(row: &SimpleQueryRow, index: usize) -> bool {
-    row.try_get(index).ok().flatten() == Some("t")
-}
-
 /// SQL condition: `r` is a plain table or is partitioned into plain tables. With [`NO_EXCLUSION`], reading it
 /// runs no application code.
 pub(crate) const IS_PLAIN: &str = "r.relkind IN ('r', 'p') AND NOT EXISTS (SELECT FROM \
@@ -419,6 +421,9 @@ pub(crate) const NO_EXCLUSION: &str = "SET constraint_exclusion = off";
 
 /// Makes the smallest possible write, so that a transaction has a commit record which the standbys must acknowledge.
 pub(crate) const WRITE_PROBE: &str = "UPDATE dujiang.probe SET written_at = now()";
+
+/// A query for the end of a primary's flushed WAL.
+pub(crate) const FLUSH_LSN: &str = "SELECT pg_current_wal_flush_lsn()";
 
 /// Quotes an SQL literal.
 pub(crate) fn literal(text: &str) -> String {

@@ -10,6 +10,7 @@ use dujiang_types::{DcId, Lsn, Position};
 use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
@@ -20,7 +21,7 @@ use crate::lifecycle::poll_pause;
 use crate::partial_segments::timeline_starts;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
-use crate::sql::{Endpoint, Session, field, literal};
+use crate::sql::{Endpoint, Session, literal};
 use crate::state::Upstream;
 use crate::wal::{self, History};
 
@@ -150,9 +151,8 @@ impl Replica {
             "SELECT count(*) FROM pg_ls_waldir() WHERE name IN ({})",
             names.join(", ")
         );
-        let found: Option<usize> =
-            field(&session.row("find the next WAL segments", &query).await?, 0);
-        if found != Some(sent.len()) {
+        let found: usize = session.row("find the next WAL segments", &query).await?;
+        if found != sent.len() {
             return Ok((WalCompatibility::NeedsClone, none()));
         }
 
@@ -191,9 +191,7 @@ impl Replica {
     /// Until the upstream's host has applied an exchange, the upstream's address leads to the unit's other database.
     /// That database would look like a diverged history, and this replica would wrongly clone it.
     async fn check_major_version(&self, upstream: &Session) -> Result<(), PostgresError> {
-        let sql = "SELECT current_setting('server_version_num')::int / 10000";
-        let row = upstream.row("read the upstream's version", sql).await?;
-        let major: u64 = field(&row, 0).unwrap_or_default();
+        let major = u64::from(upstream.major_version().await?);
         if exchange::major_version(&self.settings.dir) == Some(major) {
             return Ok(());
         }
@@ -301,15 +299,20 @@ impl Replica {
     /// WAL for the replica. Returns false if the slot had been invalidated and was recreated, which means that needed
     /// WAL may be gone.
     pub(crate) async fn ensure_slot(&self, upstream: &Session) -> Result<bool, PostgresError> {
+        #[derive(Deserialize)]
+        struct Change {
+            was_lost: bool,
+        }
+
         let name = literal(&slot_name(&self.settings.member));
         let slot = format!("FROM pg_replication_slots WHERE slot_name = {name}");
         let sql = format!(
-            "SELECT 'lost', pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
-             SELECT 'created', pg_create_physical_replication_slot({name}, true) WHERE NOT EXISTS (SELECT {slot})"
+            "SELECT true AS was_lost, pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
+             SELECT false AS was_lost, pg_create_physical_replication_slot({name}, true) WHERE NOT EXISTS (SELECT {slot})"
         );
 
-        let rows = upstream.rows("create the slot", &sql).await?;
-        Ok(rows.iter().all(|row| row.get(0) != Some("lost")))
+        let changes: Vec<Change> = upstream.rows("create the slot", &sql).await?.all()?;
+        Ok(!changes.iter().any(|change| change.was_lost))
     }
 
     /// Durably stops streaming; afterwards the WAL cannot grow.
@@ -380,7 +383,7 @@ impl Replica {
         self.files.write(&self.settings, &self.state())?;
 
         let session = self.session().await?;
-        session.row("reload the configuration", RELOAD).await?;
+        session.rows("reload the configuration", RELOAD).await?;
 
         let started = Instant::now();
         let deadline = started + DETACH_TIMEOUT;
@@ -389,14 +392,12 @@ impl Replica {
             let rows = session
                 .prepared_rows("find the receiver", receivers)
                 .await?;
-            let Some(row) = rows.first() else {
+            let Some(pid) = rows.first::<i32>()? else {
                 return Ok(());
             };
 
             // Signalled directly, because the startup process may be busy with replay.
-            if let Some(pid) = field::<i32>(row, 0) {
-                let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-            }
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("stop the WAL receiver"));
             }
@@ -411,14 +412,8 @@ impl Replica {
 /// Active slots are skipped: a standby that has not learned of the new home reconnects within 100 ms. They
 /// are dropped at the next follow, and `max_slot_wal_keep_size` bounds them until then.
 async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
-    let rows = session
-        .rows(
-            "list old slots",
-            "SELECT slot_name FROM pg_replication_slots",
-        )
-        .await?;
-
-    for name in rows.iter().filter_map(|row| field::<String>(row, 0)) {
+    let list = "SELECT slot_name FROM pg_replication_slots";
+    for name in session.column::<String>("list old slots", list).await? {
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
         match session.rows("drop an old slot", &drop).await {
             Err(error) if error.sqlstate() == Some(&SqlState::OBJECT_IN_USE) => {
@@ -436,18 +431,21 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
 /// Reads the upstream's timeline history. Waits for its promotion, because standbys arrive early and the
 /// first commit needs one of them.
 pub(crate) async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> {
+    #[derive(Deserialize)]
+    struct Promoted {
+        timeline: String,
+        history: String,
+    }
+
     let sql = include_str!("timeline_history.sql");
-    let Some(row) = upstream
-        .rows("read the upstream's history", sql)
-        .await?
-        .pop()
-    else {
+    let rows = upstream.rows("read the upstream's history", sql).await?;
+    let Some(row) = rows.first::<Promoted>()? else {
         return Err(PostgresError::State(
             "the upstream is not primary yet".to_owned(),
         ));
     };
 
-    let parse = || History::parse(u32::from_str_radix(row.get(0)?, 16).ok()?, row.get(1)?);
+    let parse = || History::parse(u32::from_str_radix(&row.timeline, 16).ok()?, &row.history);
     parse().ok_or_else(|| PostgresError::State("the upstream's timeline cannot be read".to_owned()))
 }
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use dujiang_api::unit::rpo::ReplicaStats;
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::error::PostgresError;
 use crate::replica::{Replica, StatsSession};
-use crate::sql::{NO_EXCLUSION, Session, field, identifier, literal};
+use crate::sql::{NO_EXCLUSION, Session, identifier, literal};
 
 /// The time limit for collecting a replica's statistics. A timeout closes the session, so the limit leaves time for a
 /// login on an overloaded host.
@@ -28,7 +29,7 @@ const COUNTER_COLUMN: &str = "SELECT relname, attname FROM pg_catalog.pg_class A
 const DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_transaction_counter' AND relkind = 'r' \
      AND relnamespace = 'public'::regnamespace";
 const INCREMENT: &str =
-    "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
+    "SELECT greatest(increment, 1) AS number FROM public.dujiang_transaction_counter LIMIT 1";
 
 /// SQL that counts the client connections to a PostgreSQL server, except the agent's own connections.
 const CLIENTS: &str = "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
@@ -87,17 +88,14 @@ impl Replica {
             }
             None => None,
         };
-        let clients = field(
-            &connection
-                .session
-                .prepared_row("count the clients", CLIENTS)
-                .await?,
-            0,
-        );
+        let clients: u32 = connection
+            .session
+            .prepared_row("count the clients", CLIENTS)
+            .await?;
 
         let stats = ReplicaStats {
             transactions,
-            connections: clients,
+            connections: Some(clients),
             connections_max: Some(self.settings.connections_max()),
         };
         Ok((stats, connection))
@@ -105,6 +103,12 @@ impl Replica {
 }
 
 async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Counter {
+        relname: String,
+        attname: String,
+    }
+
     if session
         .rows("find the counter declaration", DECLARED)
         .await?
@@ -117,37 +121,36 @@ async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, Postg
         .application_rows(
             COUNT_TIMEOUT,
             "read the counter declaration",
-            2,
+            &["relname", "attname"],
             COUNTER_COLUMN,
         )
         .await?;
-    let Some(row) = rows.first() else {
-        return Ok(None);
-    };
-    let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
+    let Some(Counter { relname, attname }) = rows.first()? else {
         return Ok(None);
     };
 
     let increment = read_number(session, "read the counter increment", INCREMENT).await?;
-    let table = format!("public.{}", identifier(&relation));
-    let column = identifier(&column);
+    let table = format!("public.{}", identifier(&relname));
+    let column = identifier(&attname);
 
     // While a split or an upgrade copies the table, no row is visible, and the lookup would visit every copied row.
     let sql = format!(
-        "SELECT pg_catalog.max({column}) FROM {table} WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_subscription_rel \
+        "SELECT pg_catalog.max({column}) AS number FROM {table} WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_subscription_rel \
          WHERE srsubstate = 'd' AND srrelid = {}::pg_catalog.regclass)",
         literal(&table)
     );
     Ok(Some((sql, increment.unwrap_or(1).max(1))))
 }
 
+/// Reads the column `number`. The application chooses the value, so anything but a natural number counts as none.
 async fn read_number(
     session: &Session,
     operation: &'static str,
     sql: &str,
 ) -> Result<Option<u64>, PostgresError> {
     let rows = session
-        .application_rows(COUNT_TIMEOUT, operation, 1, sql)
+        .application_rows(COUNT_TIMEOUT, operation, &["number"], sql)
         .await?;
-    Ok(rows.first().and_then(|row| field(row, 0)))
+    let text = rows.first::<Option<String>>()?.flatten();
+    Ok(text.and_then(|text| text.parse().ok()))
 }

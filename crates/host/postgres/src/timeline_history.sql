@@ -9,5 +9,5 @@ WITH RECURSIVE attempts (number, is_standby) AS (
     SELECT left(pg_walfile_name(pg_current_wal_flush_lsn()), 8) AS timeline FROM attempts WHERE NOT is_standby
 )
 SELECT timeline, CASE WHEN timeline = '00000001' THEN ''
-    ELSE convert_from(pg_read_binary_file('pg_wal/' || timeline || '.history'), 'UTF8') END
+    ELSE convert_from(pg_read_binary_file('pg_wal/' || timeline || '.history'), 'UTF8') END AS history
 FROM promoted

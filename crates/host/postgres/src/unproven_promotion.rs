@@ -11,7 +11,8 @@ use crate::replica::Replica;
 /// A query for the promotions without proof that are not reconciled yet. It returns the highest such epoch and the time
 /// of the earliest loss in Unix microseconds, or no row.
 pub(crate) const PENDING: &str = "
-    SELECT max(epoch), (extract(epoch FROM min(complete_until)) * 1e6)::bigint FROM dujiang.promotions WHERE is_pending HAVING count(*) > 0";
+    SELECT max(epoch) AS epoch, (extract(epoch FROM min(complete_until)) * 1e6)::bigint AS complete_until
+    FROM dujiang.promotions WHERE is_pending HAVING count(*) > 0";
 
 /// A unit's last promotion of a replica that was not proven to have every acknowledged commit, so that data may have
 /// been lost.

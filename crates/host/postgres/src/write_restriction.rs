@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
-use crate::sql::{Session, field, literal};
+use crate::sql::{Session, literal};
 
 /// The trigger function that refuses new data in a restricted database. The function's SQL comment stores the
 /// [`Restriction`].
@@ -54,12 +55,12 @@ pub(crate) async fn read(session: &Session) -> Result<Installed, PostgresError> 
     let rows = session
         .prepared_rows("read the write restriction", &sql)
         .await?;
-    let Some(row) = rows.first() else {
+    let Some(comment) = rows.first::<Option<String>>()? else {
         return Ok(Installed::Nothing);
     };
 
     let parse = || {
-        let (state, bytes) = row.get(0)?.split_once(' ')?;
+        let (state, bytes) = comment.as_deref()?.split_once(' ')?;
         Some(Restriction {
             baseline_bytes: bytes.parse().ok()?,
             is_closed: state == "closed",
@@ -119,22 +120,25 @@ pub(crate) fn lift_sql() -> String {
 /// Adds the trigger that refuses new data to the tables that lack it. A client that keeps such a table locked for
 /// longer than the `lock_timeout` of `session` is terminated, which is what stops one huge statement.
 pub(crate) async fn add_triggers(session: &Session) -> Result<(), PostgresError> {
+    #[derive(Deserialize)]
+    struct Unprotected {
+        oid: u32,
+        table: String,
+    }
+
     let unprotected = format!(
-        "SELECT c.oid, c.oid::regclass FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+        "SELECT c.oid, c.oid::regclass AS table FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
          WHERE relkind IN ('r', 'p') AND {IS_APPLICATION_SCHEMA} AND NOT EXISTS (
             SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgfoid = to_regprocedure('{FUNCTION}') AND tgisinternal)
          ORDER BY random() LIMIT 1000"
     );
-    let tables = session
+    let tables: Vec<Unprotected> = session
         .prepared_rows("list the tables", &unprotected)
-        .await?;
+        .await?
+        .all()?;
 
     let started = Instant::now();
-    for row in tables {
-        let (Some(oid), Some(table)) = (field::<u32>(&row, 0), row.get(1)) else {
-            continue;
-        };
-
+    for Unprotected { oid, table } in tables {
         // Mark the trigger as internal, like a foreign key's trigger, so that dumps and schema comparisons leave it
         // out.
         let create = format!(
@@ -212,7 +216,7 @@ pub(crate) async fn terminate(session: &Session, condition: &str) -> Result<(), 
             AND ({condition})"
     );
 
-    for pid in session.column::<i32>("terminate sessions", &sql).await? {
+    for pid in session.terminate("terminate sessions", &sql).await? {
         tracing::warn!(
             pid,
             "terminated a session because its database is out of space"

@@ -22,13 +22,13 @@ use tokio::sync::Notify;
 
 use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
-use super::segment_end::{Replication, fill_segment, no_position, switch_segment, write_probe};
+use super::segment_end::{Replication, current_segment, fill_segment, switch_segment, write_probe};
 use super::segment_files::SegmentFiles;
 use super::slot::advance_slot;
 use super::stanzas::{parse_stanza_name, stanza_name};
 use super::verification::Findings;
 use crate::error::{PostgresError, file_error};
-use crate::sql::{Session, field};
+use crate::sql::{FLUSH_LSN, Session};
 use crate::wal::{self, History, SEGMENT_BYTES};
 
 /// The maximum number of WAL segments in one batch. The archive's replication slot advances after each batch.
@@ -588,10 +588,7 @@ impl Archiver {
         let repository = &self.repository;
         let replica = &self.repository.replica;
         let session = replica.new_session().await?;
-        let sql = "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) FROM pg_control_system()";
-        let row = session.row("read the WAL position", sql).await?;
-        let current = field::<String>(&row, 1).and_then(|name| wal::segment_start(&name));
-        let (system, current) = field::<i64>(&row, 0).zip(current).ok_or_else(no_position)?;
+        let (system, current) = current_segment(&session).await?;
         advance_slot(&session, 0).await?;
 
         let series = repository.own_series(system)?;
@@ -671,11 +668,11 @@ impl Archiver {
     }
 
     async fn push_segments(&self, cursor: &mut Cursor, flush: bool) -> Result<(), PostgresError> {
-        let row = cursor
+        let flushed: Lsn = cursor
             .session
-            .prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
+            .prepared_row("read the WAL position", FLUSH_LSN)
             .await?;
-        let current = field::<Lsn>(&row, 0).ok_or_else(no_position)?.0 / SEGMENT_BYTES;
+        let current = flushed.0 / SEGMENT_BYTES;
         let pg_wal = self.repository.replica.pg_wal();
         let file = pg_wal.join(cursor.history.segment_name(current));
         self.segments.observe(&file);

@@ -20,8 +20,8 @@ use jiff::Timestamp;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
+use crate::rows::UnixMicros;
 use crate::settings::{Settings, Tuning};
-use crate::sql::field;
 use crate::state::{self, State};
 use crate::{shared_memory, test_promotion};
 
@@ -97,12 +97,11 @@ impl CopyServer {
         let rows = session
             .rows_within(QUERY_TIMEOUT, "read the last commit's time", sql)
             .await?;
-        let time = rows
-            .first()
-            .and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok());
-        self.recovered_until =
-            time.ok_or_else(|| PostgresError::State("the copy has no probe row".to_owned()))?;
-        record.recovered_until = time;
+        let UnixMicros(time) = rows
+            .first()?
+            .ok_or_else(|| PostgresError::State("the copy has no probe row".to_owned()))?;
+        self.recovered_until = time;
+        record.recovered_until = Some(time);
 
         let path = self.replica.settings.dir.join(RECORD);
         files::write_json(&path, &record)

@@ -10,14 +10,16 @@
 
 use std::time::Duration;
 
-use dujiang_types::Lsn;
+use dujiang_types::Position;
 use jiff::Timestamp;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
 use crate::primary::CHECKPOINT_TIMEOUT;
-use crate::sql::{Session, WRITE_PROBE, field};
-use crate::wal::SEGMENT_BYTES;
+use crate::rows::UnixMicros;
+use crate::sql::{Session, WRITE_PROBE};
+use crate::wal::{self, SEGMENT_BYTES};
 
 /// The size of the first chunk, which is also the smallest size.
 const CHUNK_BYTES_MIN: u64 = 16 << 10;
@@ -36,9 +38,9 @@ const SLOW_DURATION_MIN: Duration = Duration::from_secs(5);
 /// Selects the end of the primary's durable WAL, and the position up to which enough standbys have acknowledged the
 /// WAL. The second column is null if too few synchronous standbys are connected.
 const POSITIONS: &str = r"
-    SELECT pg_current_wal_flush_lsn(), (
+    SELECT pg_current_wal_flush_lsn() - '0/0' AS flushed, (
         SELECT flush_lsn FROM pg_stat_replication WHERE sync_state = 'quorum' ORDER BY flush_lsn DESC
-        OFFSET substring(current_setting('synchronous_standby_names') FROM '^ANY (\d+)')::int - 1 LIMIT 1)";
+        OFFSET substring(current_setting('synchronous_standby_names') FROM '^ANY (\d+)')::int - 1 LIMIT 1) - '0/0' AS acknowledged";
 
 /// How quickly the synchronous standbys received the rest of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,12 +55,9 @@ pub(super) enum Replication {
 /// a later commit.
 pub(super) async fn write_probe(session: &Session) -> Result<Timestamp, PostgresError> {
     let clock = "SELECT (extract(epoch FROM now()) * 1e6)::bigint";
-    let row = session.row("read the clock", clock).await?;
+    let UnixMicros(now) = session.row("read the clock", clock).await?;
     session.rows("write the probe", WRITE_PROBE).await?;
-
-    field(&row, 0)
-        .and_then(|us| Timestamp::from_microsecond(us).ok())
-        .ok_or_else(no_position)
+    Ok(now)
 }
 
 /// Completes the current WAL segment at once. Commits then wait until the standbys have received the whole segment.
@@ -131,7 +130,7 @@ async fn await_acknowledgment(
 }
 
 /// The result of [`POSITIONS`], in bytes since the start of the WAL.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Deserialize)]
 struct Positions {
     flushed: u64,
     acknowledged: Option<u64>,
@@ -139,19 +138,25 @@ struct Positions {
 
 impl Positions {
     async fn read(session: &Session) -> Result<Self, PostgresError> {
-        let row = session
+        session
             .prepared_row("read the WAL position", POSITIONS)
-            .await?;
-
-        Ok(Self {
-            flushed: field::<Lsn>(&row, 0).ok_or_else(no_position)?.0,
-            acknowledged: field::<Lsn>(&row, 1).map(|lsn| lsn.0),
-        })
+            .await
     }
 }
 
-pub(super) fn no_position() -> PostgresError {
-    PostgresError::State("the server returned no WAL position".to_owned())
+/// The primary's system identifier, and the start of the segment that the primary is writing.
+pub(super) async fn current_segment(session: &Session) -> Result<(i64, Position), PostgresError> {
+    #[derive(Deserialize)]
+    struct Current {
+        system_identifier: i64,
+        segment: String,
+    }
+
+    let sql = "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) AS segment FROM pg_control_system()";
+    let current: Current = session.row("read the WAL position", sql).await?;
+    let start = wal::segment_start(&current.segment)
+        .ok_or_else(|| PostgresError::State("the server returned no WAL position".to_owned()))?;
+    Ok((current.system_identifier, start))
 }
 
 /// Chooses the size of each chunk from the times in which the earlier chunks were acknowledged.

@@ -11,13 +11,20 @@
 use std::collections::BTreeSet;
 
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use crate::error::PostgresError;
 use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::sql::{Session, field};
+use crate::sql::Session;
 
 /// The kinds of objects on which the platform restricts `PUBLIC`.
 const OBJECT_KINDS: [&str; 5] = ["FUNCTION", "PROCEDURE", "ROUTINE", "TABLE", "SEQUENCE"];
+
+#[derive(Deserialize)]
+struct Routine {
+    oid: u32,
+    routine: String,
+}
 
 /// Tracks, during the load of one dump, which of the dump's grants to `PUBLIC` must be repeated for the application's
 /// declared roles.
@@ -53,14 +60,13 @@ impl PublicGrants {
         }
 
         let list = format!(
-            "SELECT p.oid, p.oid::regprocedure FROM pg_catalog.pg_proc AS p JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
+            "SELECT p.oid, p.oid::regprocedure AS routine FROM pg_catalog.pg_proc AS p JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
              WHERE prosecdef AND {IS_APPLICATION_SCHEMA} AND pg_has_role(proowner, 'USAGE')"
         );
         let mut grants = Vec::new();
-        for row in session.rows("list the routines", &list).await? {
-            if let Some((oid, routine)) = field(&row, 0).zip(field::<String>(&row, 1))
-                && self.granted.insert(oid)
-            {
+        let routines: Vec<Routine> = session.rows("list the routines", &list).await?.all()?;
+        for Routine { oid, routine } in routines {
+            if self.granted.insert(oid) {
                 grants.push(format!(
                     "GRANT EXECUTE ON ROUTINE {routine} TO {};",
                     self.roles

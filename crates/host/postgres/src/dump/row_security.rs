@@ -7,11 +7,12 @@
 //! no restrictions, and the import does neither.
 
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::omitted_grants::{OmittedGrants, bits_of, is_restricted};
 use crate::error::PostgresError;
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
-use crate::sql::{Session, field};
+use crate::sql::Session;
 
 const NAMES_SHOWN: usize = 10;
 
@@ -44,6 +45,15 @@ fn tables_sql() -> String {
 
 /// The roles of a running server that may use only a part of its tables.
 pub(crate) async fn restricted_roles(session: &Session) -> Result<Vec<String>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Role {
+        name: String,
+        /// The privileges that the role has on any table or column.
+        granted: String,
+        /// The privileges that the role has on all tables.
+        everywhere: Option<String>,
+    }
+
     let sql = format!(
         "WITH kinds (kind) AS (VALUES ('SELECT'), ('INSERT'), ('UPDATE'), ('DELETE')),
          roles AS (
@@ -51,21 +61,22 @@ pub(crate) async fn restricted_roles(session: &Session) -> Result<Vec<String>, P
                 LATERAL (SELECT relacl UNION ALL SELECT attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) AS lists (acl),
                 aclexplode(acl)
             WHERE relkind <> 'S' AND grantee NOT IN (0, relowner) AND privilege_type IN (TABLE kinds) GROUP BY 1)
-         SELECT grantee::regrole::text, granted, (
+         SELECT grantee::regrole::text AS name, granted, (
             SELECT string_agg(kind, ',') FROM kinds WHERE NOT EXISTS (
-                SELECT FROM ({}) AS tables WHERE NOT has_table_privilege(grantee, tables.oid, kind)))
+                SELECT FROM ({}) AS tables WHERE NOT has_table_privilege(grantee, tables.oid, kind))) AS everywhere
          FROM roles ORDER BY 1",
         relations_sql(),
         tables_sql()
     );
-    let rows = session
+    let mut roles: Vec<Role> = session
         .rows_within(SETUP_TIMEOUT, "list the roles", &sql)
-        .await?;
-    let restricted = rows.iter().filter(|row| {
-        let bits = |column| bits_of(&field::<String>(row, column).unwrap_or_default());
-        is_restricted(bits(1), bits(2))
+        .await?
+        .all()?;
+    roles.retain(|role| {
+        let everywhere = role.everywhere.as_deref().unwrap_or_default();
+        is_restricted(bits_of(&role.granted), bits_of(everywhere))
     });
-    Ok(restricted.filter_map(|row| field(row, 0)).collect())
+    Ok(roles.into_iter().map(|role| role.name).collect())
 }
 
 fn shown(names: &[String]) -> String {

@@ -6,13 +6,14 @@ use std::time::Duration;
 use dujiang_api::unit::change_feed::{FeedBinding, FeedReport, FeedState};
 use dujiang_types::Epoch;
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::lineage::REMOVE_ALL;
 use super::schema::{ROLES, install, is_installed, role_sql};
 use crate::error::PostgresError;
 use crate::read_only::interfering_sql;
 use crate::replica::Replica;
-use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
+use crate::sql::{Session, UNLOGGED_STATEMENTS, identifier, literal};
 
 /// The time limit for ordering or deleting a transaction with very many changes.
 const WORK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -160,14 +161,21 @@ impl FeedKeeper {
         feed: &FeedBinding,
         may_change_schema: bool,
     ) -> Result<Option<String>, PostgresError> {
+        #[derive(Deserialize)]
+        struct Readiness {
+            is_new: bool,
+            obstacle: Option<String>,
+        }
+
         let role = literal(&feed.role);
         let state = format!(
-            "SELECT epoch IS NULL AND stop_reason IS NULL, coalesce((SELECT min(obstacle) FROM relations WHERE feed = id), access_error(feeds))
+            "SELECT epoch IS NULL AND stop_reason IS NULL AS is_new,
+                coalesce((SELECT min(obstacle) FROM relations WHERE feed = id), access_error(feeds)) AS obstacle
              FROM feeds WHERE role = {role}"
         );
-        let row = self.session.row("find the change feeds", &state).await?;
-        let obstacle: Option<String> = field(&row, 1);
-        if obstacle.is_some() || !flag(&row, 0) {
+        let Readiness { is_new, obstacle } =
+            self.session.row("find the change feeds", &state).await?;
+        if obstacle.is_some() || !is_new {
             return Ok(obstacle);
         }
         if !may_change_schema {
@@ -278,6 +286,15 @@ impl FeedKeeper {
     }
 
     async fn report(&self, feed: &FeedBinding) -> Result<FeedReport, PostgresError> {
+        #[derive(Deserialize)]
+        struct Feed {
+            stop_reason: Option<String>,
+            is_streaming: bool,
+            is_starting: bool,
+            lag_s: u32,
+            backlog_bytes: i64,
+        }
+
         let unreadable = |state, reason: &str| FeedReport {
             state,
             reason: Some(reason.to_owned()),
@@ -288,31 +305,36 @@ impl FeedKeeper {
         }
 
         let query = format!(
-            "SELECT left(stop_reason, 500), role IN (SELECT role FROM streams), coalesce(seconds, 0), coalesce(bytes, 0), epoch IS NULL
+            "SELECT left(stop_reason, 500) AS stop_reason, (role IN (SELECT role FROM streams)) IS TRUE AS is_streaming,
+                epoch IS NULL AS is_starting, coalesce(seconds, 0) AS lag_s, coalesce(bytes, 0) AS backlog_bytes
              FROM feeds, backlog(feeds, confirmed) WHERE role = {}",
             literal(&feed.role)
         );
-        let row = self
+        let row: Feed = self
             .session
             .prepared_row("find the change feeds", &query)
             .await?;
 
-        Ok(match (row.get(0), self.obstacles.get(&feed.role)) {
-            (Some(reason), _) => unreadable(FeedState::Stopped, reason),
-            (None, Some(reason)) => unreadable(FeedState::Pending, reason),
-            (None, None) if flag(&row, 4) => unreadable(FeedState::Pending, "the feed is starting"),
-            (None, None) => FeedReport {
-                state: if flag(&row, 1) {
-                    FeedState::Streaming
-                } else {
-                    FeedState::Disconnected
+        Ok(
+            match (row.stop_reason.as_deref(), self.obstacles.get(&feed.role)) {
+                (Some(reason), _) => unreadable(FeedState::Stopped, reason),
+                (None, Some(reason)) => unreadable(FeedState::Pending, reason),
+                (None, None) if row.is_starting => {
+                    unreadable(FeedState::Pending, "the feed is starting")
+                }
+                (None, None) => FeedReport {
+                    state: if row.is_streaming {
+                        FeedState::Streaming
+                    } else {
+                        FeedState::Disconnected
+                    },
+                    reason: None,
+                    lag_s: Some(row.lag_s),
+                    backlog_bytes: u64::try_from(row.backlog_bytes).ok(),
+                    limit_bytes: Some(self.limit_bytes(feed)),
                 },
-                reason: None,
-                lag_s: field(&row, 2),
-                backlog_bytes: field(&row, 3),
-                limit_bytes: Some(self.limit_bytes(feed)),
             },
-        })
+        )
     }
 }
 

@@ -4,6 +4,7 @@
 use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::Import;
 use super::blockers::{blocking_transactions, old_readers};
@@ -22,10 +23,10 @@ use crate::logical::inventory::Privileges;
 use crate::logical::preflight::{added_extension_rows, check_replicable};
 use crate::logical::publisher::publish;
 use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write_marker};
-use crate::logical::subscriber::{Start, major_version, subscribe};
+use crate::logical::subscriber::{Start, subscribe};
 use crate::options::{compare_locales, declared_roles_sql};
 use crate::replica::Replica;
-use crate::sql::{Session, WRITE_PROBE, field, literal};
+use crate::sql::{Session, WRITE_PROBE, literal};
 
 const SETTINGS_SHOWN: usize = 20;
 const PIPE_FILE: &str = "snapshot.pipe";
@@ -34,6 +35,12 @@ const HAS_TRIGGERS: &str =
 
 /// Statements that give the current role the source's defaults, and a warning about the settings that they omit.
 async fn source_settings(remote: &Session) -> Result<(String, Option<String>), PostgresError> {
+    #[derive(Deserialize)]
+    struct Setting {
+        name: String,
+        value: Option<String>,
+    }
+
     let sql = format!(
         "WITH copied (name) AS (SELECT unnest(ARRAY[{}])),\n{}",
         join(COPIED_SETTINGS.map(literal)),
@@ -42,9 +49,12 @@ async fn source_settings(remote: &Session) -> Result<(String, Option<String>), P
 
     let mut statements = Vec::new();
     let mut omitted = Vec::new();
-    for row in remote.rows("read the source's settings", &sql).await? {
-        let name: String = field(&row, 0).unwrap_or_default();
-        match field::<String>(&row, 1) {
+    let settings: Vec<Setting> = remote
+        .rows("read the source's settings", &sql)
+        .await?
+        .all()?;
+    for Setting { name, value } in settings {
+        match value {
             Some(value) if COPIED_SETTINGS.contains(&name.as_str()) => statements.push(format!(
                 "SELECT pg_catalog.set_config('{name}', {}, true); ALTER ROLE CURRENT_USER SET {name} FROM CURRENT;",
                 literal(&value)
@@ -63,8 +73,8 @@ async fn source_settings(remote: &Session) -> Result<(String, Option<String>), P
 /// security policies name.
 async fn missing_features(remote: &Session, local: &Session) -> Result<Vec<String>, PostgresError> {
     let mut missing = Vec::new();
-    let version = major_version(remote).await?;
-    if version > major_version(local).await? {
+    let version = remote.major_version().await?;
+    if version > local.major_version().await? {
         missing.push(format!(
             "the unit must first be upgraded to PostgreSQL {version}"
         ));
@@ -109,20 +119,25 @@ async fn extension_changes(
     remote: &Session,
     local: &Session,
 ) -> Result<Vec<String>, PostgresError> {
-    let installed =
-        "SELECT extname, extversion FROM pg_extension WHERE extname <> 'pg_stat_statements'";
-    let installed = remote.rows("examine the source", installed).await?;
-    let defaults = "SELECT name, default_version FROM pg_available_extensions";
+    #[derive(Deserialize)]
+    struct Extension {
+        name: String,
+        version: Option<String>,
+    }
+
+    let installed = "SELECT extname AS name, extversion AS version FROM pg_extension WHERE extname <> 'pg_stat_statements'";
+    let installed: Vec<Extension> = remote.rows("examine the source", installed).await?.all()?;
+    let defaults = "SELECT name, default_version AS version FROM pg_available_extensions";
+    let defaults: Vec<Extension> = local.rows("examine the unit", defaults).await?.all()?;
 
     let mut warnings = Vec::new();
-    for default in local.rows("examine the unit", defaults).await? {
-        let name = default.get(0).unwrap_or_default();
-        let new = default.get(1).unwrap_or_default();
+    for Extension { name, version } in defaults {
+        let new = version.unwrap_or_default();
         let old = installed
             .iter()
-            .find(|row| field::<String>(row, 0).as_deref() == Some(name))
-            .and_then(|row| field::<String>(row, 1));
-        if let Some(old) = old.filter(|old| old != new) {
+            .find(|old| old.name == name)
+            .and_then(|old| old.version.as_deref());
+        if let Some(old) = old.filter(|old| *old != new) {
             let old = old.replace(char::is_control, " ");
             warnings.push(format!(
                 "the extension {name} changes from version {old} to {new}"

@@ -6,13 +6,14 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_types::validation::join;
+use serde::Deserialize;
 use tokio::fs;
 
 use super::Import;
 use crate::dump::restore;
 use crate::error::{PostgresError, file_error};
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
-use crate::sql::{Session, UNLOGGED_STATEMENTS, field, literal};
+use crate::sql::{Session, UNLOGGED_STATEMENTS, literal};
 
 /// The PostgreSQL settings that an online import copies from its source, because they change what statements mean. They
 /// become defaults of the application's role.
@@ -47,8 +48,8 @@ pub(super) async fn check_replaceable(session: &Session) -> Result<(), PostgresE
         "SELECT sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)) FROM {} WHERE relkind = 'r'",
         relations_sql()
     );
-    let row = session.row("measure the tables", &sql).await?;
-    check_size(field(&row, 0).unwrap_or_default())
+    let bytes: Option<u64> = session.row("measure the tables", &sql).await?;
+    check_size(bytes.unwrap_or_default())
 }
 
 /// A directory for dumps, which is removed when a step ends or is cancelled.
@@ -132,6 +133,12 @@ impl Import<'_> {
     /// Ends the import's replication. If this import has changed the unit's database, restores the content that the
     /// database had before.
     pub async fn discard(self) -> Result<(), PostgresError> {
+        #[derive(Deserialize)]
+        struct Saved {
+            dump: Option<String>,
+            settings: Option<String>,
+        }
+
         self.stop_subscription().await?;
         if !self.dump().has_loaded(&self.record.id).await? {
             return Ok(());
@@ -142,8 +149,8 @@ impl Import<'_> {
             literal(&self.record.id)
         );
         let session = self.dump().begin_replacement(true).await?;
-        let saved = session.row("read the replaced data", &read).await?;
-        if let Some(dump) = field::<String>(&saved, 0) {
+        let saved: Saved = session.row("read the replaced data", &read).await?;
+        if let Some(dump) = saved.dump {
             let dir = self.scratch_dir()?;
             let file = dir.file(DUMP_FILE);
             self.replica
@@ -156,7 +163,7 @@ impl Import<'_> {
         let reset = COPIED_SETTINGS
             .map(|name| format!("ALTER ROLE CURRENT_USER RESET {name};"))
             .concat();
-        let settings: String = field(&saved, 1).unwrap_or_default();
+        let settings = saved.settings.unwrap_or_default();
         session
             .commit_replicated(
                 "restore the replaced data",

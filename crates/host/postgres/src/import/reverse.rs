@@ -10,6 +10,7 @@ use std::pin::pin;
 
 use dujiang_types::validation::join;
 use futures_util::{SinkExt as _, TryStreamExt as _};
+use serde::Deserialize;
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryMessage;
 
@@ -23,7 +24,7 @@ use crate::logical::publisher::drop_slots;
 use crate::logical::stream::{NAME, SCAN_TIMEOUT, TRUNCATED_PARTITIONS, relations_sql, tables};
 use crate::logical::subscriber::copy_sequences;
 use crate::logical::views::refresh_materialized_views;
-use crate::sql::{Session, field, flag, identifier, literal};
+use crate::sql::{Session, identifier, literal};
 
 /// How much SQL is collected before it is sent to an import's source, while the unit's changes are replayed there.
 const BATCH_BYTES: usize = 256 << 10;
@@ -44,23 +45,33 @@ fn diverged(cause: &str) -> PostgresError {
 async fn published_tables(
     session: &Session,
 ) -> Result<BTreeMap<u32, PublishedTable>, PostgresError> {
-    let mut published = BTreeMap::<u32, PublishedTable>::new();
-    for row in session
+    #[derive(Deserialize)]
+    struct Published {
+        oid: u32,
+        name: String,
+        key: String,
+        is_partitioned: bool,
+        column_name: Option<String>,
+        equality: Option<String>,
+        column_type: Option<String>,
+    }
+
+    let rows: Vec<Published> = session
         .rows("list the published tables", include_str!("published.sql"))
         .await?
-    {
-        let table = published
-            .entry(field(&row, 0).unwrap_or_default())
-            .or_default();
-        table.name = field(&row, 1).unwrap_or_default();
-        table.key = field(&row, 6).unwrap_or_default();
-        let only = if flag(&row, 2) { "" } else { "ONLY " };
+        .all()?;
+    let mut published = BTreeMap::<u32, PublishedTable>::new();
+    for row in rows {
+        let table = published.entry(row.oid).or_default();
+        table.name = row.name;
+        table.key = row.key;
+        let only = if row.is_partitioned { "" } else { "ONLY " };
         table.own_rows = format!("{only}{}", table.name);
 
-        if let Some(column) = field::<String>(&row, 3) {
+        if let Some(column) = row.column_name {
             table
                 .columns
-                .insert(identifier(&column), field(&row, 4).zip(field(&row, 5)));
+                .insert(identifier(&column), row.equality.zip(row.column_type));
         }
     }
     Ok(published)
@@ -194,17 +205,6 @@ impl ReverseReplication {
         Ok(())
     }
 
-    async fn flushed(&self) -> Result<u64, PostgresError> {
-        let row = self
-            .admin
-            .row(
-                "read the WAL position",
-                "SELECT pg_current_wal_flush_lsn() - '0/0'",
-            )
-            .await?;
-        Ok(field(&row, 0).unwrap_or_default())
-    }
-
     /// Replays on the source, in one transaction, everything that the unit has committed since the last replay.
     ///
     /// # Errors
@@ -214,7 +214,7 @@ impl ReverseReplication {
 
         let failed = sql_error("read the unit's changes");
         let start = self.begin().await?;
-        let end = format!("'0/0'::pg_lsn + {}", self.flushed().await?);
+        let end = format!("'0/0'::pg_lsn + {}", self.admin.flush_lsn().await?.0);
         let peek = format!(
             "SELECT data FROM pg_logical_slot_peek_binary_changes('{NAME}', {end}, NULL, 'proto_version', '1', 'publication_names', '{NAME}')"
         );
@@ -393,7 +393,7 @@ impl Import<'_> {
 
         // If the rollback is cancelled, the replay continues with the next commit.
         replication
-            .commit(replication.flushed().await?.saturating_sub(1))
+            .commit(replication.admin.flush_lsn().await?.0.saturating_sub(1))
             .await?;
 
         // A view's rows can depend on the source's time zone.

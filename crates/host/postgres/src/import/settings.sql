@@ -6,7 +6,7 @@ defaults AS (
     FROM source JOIN pg_db_role_setting ON setdatabase IN (0, source.oid), unnest(setconfig) AS setting
 )
 -- The application's role has another name.
-SELECT name, replace(coalesce(own.value, reset_val), '"$user"', coalesce(to_regnamespace(datdba::regrole::text)::text, '"$user"'))
+SELECT name, replace(coalesce(own.value, reset_val), '"$user"', coalesce(to_regnamespace(datdba::regrole::text)::text, '"$user"')) AS value
 FROM source, copied JOIN pg_settings USING (name) LEFT JOIN LATERAL (
     SELECT value FROM defaults WHERE applies AND defaults.name = copied.name ORDER BY setrole DESC, setdatabase DESC LIMIT 1) AS own ON true
 UNION SELECT concat(name, ' of role ' || nullif(setrole, 0)::regrole), NULL FROM defaults WHERE NOT (applies AND name IN (TABLE copied))

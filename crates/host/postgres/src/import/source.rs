@@ -5,6 +5,7 @@ use std::time::Duration;
 use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_service::files;
 use dujiang_types::error::chain;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Config;
 
@@ -16,7 +17,7 @@ use crate::logical::publisher::unpublish;
 use crate::logical::stream::SETUP_TIMEOUT;
 use crate::logical::subscriber::PASSWORD_FILE;
 use crate::replica::Replica;
-use crate::sql::{STATEMENT_TIMEOUT, Session, field, identifier, literal};
+use crate::sql::{STATEMENT_TIMEOUT, Session, identifier, literal};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
@@ -68,7 +69,7 @@ pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError
 
     // Clients keep reconnecting, so only the sessions that were found are awaited.
     let operation = "end the source's sessions";
-    let pids: Vec<i32> = remote.column(operation, TERMINATE_CLIENTS).await?;
+    let pids = remote.terminate(operation, TERMINATE_CLIENTS).await?;
     let remaining = format!(
         "SELECT pid FROM (SELECT pid FROM pg_locks UNION SELECT pid FROM pg_stat_activity) AS sessions WHERE pid = ANY (ARRAY{pids:?}::int[])"
     );
@@ -226,6 +227,11 @@ impl Import<'_> {
     /// Creates the import's slot. Returns a snapshot with exactly the commits that the slot omits, and the session that keeps it
     /// valid (PostgreSQL manual, "Logical Decoding Concepts", "Exported Snapshots").
     pub(super) async fn create_source_slot(self) -> Result<(String, Session), PostgresError> {
+        #[derive(Deserialize)]
+        struct CreatedSlot {
+            snapshot_name: Option<String>,
+        }
+
         let session = self.connect(&self.record.id, Purpose::Replication).await?;
         session
             .rows("configure the session", WRITER_SETTINGS)
@@ -251,8 +257,8 @@ impl Import<'_> {
         }
 
         let snapshot = created?
-            .first()
-            .and_then(|row| field::<String>(row, 2))
+            .first::<CreatedSlot>()?
+            .and_then(|slot| slot.snapshot_name)
             .ok_or_else(|| {
                 PostgresError::State("the source has exported no snapshot".to_owned())
             })?;

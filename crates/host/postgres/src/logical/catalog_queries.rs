@@ -1,7 +1,9 @@
 //! Lets a server write the queries that list the application's objects in its own system catalogs.
 
+use serde::Deserialize;
+
 use crate::error::PostgresError;
-use crate::sql::{Session, field};
+use crate::sql::Session;
 
 /// The queries that a server has written for its own catalogs. No other server may run them.
 pub(super) struct CatalogQueries {
@@ -13,17 +15,25 @@ pub(super) struct CatalogQueries {
 
 impl CatalogQueries {
     pub(super) async fn of(session: &Session) -> Result<Self, PostgresError> {
-        let row = session
+        #[derive(Deserialize)]
+        struct Generated {
+            created: String,
+            definitions: String,
+        }
+
+        let Generated {
+            created,
+            definitions,
+        } = session
             .row("list the system catalogs", include_str!("catalogs.sql"))
             .await?;
-        let created: String = field(&row, 0).unwrap_or_default();
 
         Ok(Self {
             with_objects: format!(
                 "WITH RECURSIVE created (class, oid) AS ({created}),\n{}",
                 include_str!("objects.sql")
             ),
-            definitions: field(&row, 1).unwrap_or_default(),
+            definitions,
         })
     }
 }

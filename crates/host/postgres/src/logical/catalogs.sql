@@ -100,7 +100,7 @@ columns AS (
         ELSE format('(pg_identify_object(%s, nullif(%%s::oid, 0), 0)).identity', pktable::oid) END) AS lookups (lookup)
     WHERE attname <> 'oid' AND attname NOT IN (TABLE ignored)
 )
-SELECT string_agg(format('SELECT tableoid, oid FROM %I WHERE oid >= 16384', relname), ' UNION ALL ') FILTER (WHERE object = 'oid'),
+SELECT string_agg(format('SELECT tableoid, oid FROM %I WHERE oid >= 16384', relname), ' UNION ALL ') FILTER (WHERE object = 'oid') AS created,
     string_agg(format(
         'SELECT %s::oid, %2$I::oid, concat_ws('' '', %s), %L::text[], %L::text[], ARRAY[%s] FROM %I AS entry
          WHERE %2$I = ANY (ARRAY(SELECT oid FROM objects WHERE class = %1$s)) %8$s',
@@ -108,7 +108,7 @@ SELECT string_agg(format('SELECT tableoid, oid FROM %I WHERE oid >= 16384', reln
         -- The columns of an index keep the names that those of its table had at first.
         CASE relname WHEN 'pg_attribute' THEN 'AND attnum > 0 AND NOT attisdropped
             AND (attrelid NOT IN (SELECT indexrelid FROM pg_index) OR attstattarget > 0)' END
-    ), ' UNION ALL ')
+    ), ' UNION ALL ') AS definitions
 FROM catalogs JOIN (
     SELECT attrelid, array_agg(attname) AS names, array_agg(kind) AS kinds, string_agg(format('(%s)::text', expression), ', ') AS expressions
     FROM columns GROUP BY attrelid

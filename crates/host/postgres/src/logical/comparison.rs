@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_database::command::Publisher;
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::LogicalReplication;
 use super::inventory::{Privileges, compare_schemas};
@@ -19,7 +20,7 @@ use super::publisher::check_published;
 use super::stream::{SCAN_TIMEOUT, Table, marker_sql, tables, write_marker};
 use super::views::refresh_materialized_views;
 use crate::error::PostgresError;
-use crate::sql::{Session, field};
+use crate::sql::Session;
 
 const BUCKETS: u32 = 4096;
 /// The maximum number of rounds in a row comparison. With 20 rounds, a row that changes in half of all rounds makes the
@@ -51,19 +52,27 @@ pub(crate) async fn checksums(
     session: &Session,
     table: &Table,
 ) -> Result<Checksums, PostgresError> {
+    #[derive(Deserialize)]
+    struct Bucket {
+        number: u32,
+        count: u64,
+        sum: String,
+    }
+
     let sql = format!(
-        "SELECT hash & {}, count(*), sum(hash) FROM (SELECT {} FROM {} OFFSET 0) AS hashes (hash) GROUP BY 1",
+        "SELECT hash & {} AS number, count(*) AS count, sum(hash) AS sum FROM (SELECT {} FROM {} OFFSET 0) AS hashes (hash) GROUP BY 1",
         BUCKETS - 1,
         table.row_hash,
         table.own_rows()
     );
-    let rows = session
+    let buckets: Vec<Bucket> = session
         .rows_within(SCAN_TIMEOUT, "compute a table's checksums", &sql)
-        .await?;
+        .await?
+        .all()?;
 
-    Ok(rows
-        .iter()
-        .filter_map(|row| Some((field(row, 0)?, (field(row, 1)?, field(row, 2)?))))
+    Ok(buckets
+        .into_iter()
+        .map(|bucket| (bucket.number, (bucket.count, bucket.sum)))
         .collect())
 }
 

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::catalog_queries::CatalogQueries;
 use super::stream::SETUP_TIMEOUT;
 use crate::error::PostgresError;
 use crate::options::declared_roles_sql;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, literal};
 
 const INDIRECT_SHOWN: usize = 10;
 
@@ -49,6 +50,13 @@ async fn effective_privileges(
     session: &Session,
     roles: &[String],
 ) -> Result<EffectivePrivileges, PostgresError> {
+    #[derive(Deserialize)]
+    struct Privilege {
+        rolname: String,
+        description: String,
+        is_direct: bool,
+    }
+
     if roles.is_empty() {
         return Ok(EffectivePrivileges::new());
     }
@@ -59,15 +67,16 @@ async fn effective_privileges(
         names_sql(roles),
         include_str!("declared_roles.sql")
     );
-    let rows = session
+    let rows: Vec<Privilege> = session
         .rows_within(SETUP_TIMEOUT, "list the privileges", &sql)
-        .await?;
+        .await?
+        .all()?;
 
     // The source's users choose the names, which are shown in terminals.
-    let text = |value: Option<String>| value.unwrap_or_default().replace(char::is_control, " ");
+    let text = |value: &str| value.replace(char::is_control, " ");
     Ok(rows
         .iter()
-        .map(|row| ((text(field(row, 0)), text(field(row, 1))), flag(row, 2)))
+        .map(|row| ((text(&row.rolname), text(&row.description)), row.is_direct))
         .collect())
 }
 

@@ -18,8 +18,8 @@ candidates AS MATERIALIZED (
         unnest(CASE WHEN owner <> roles.oid THEN privileges WHEN column_number = 0 THEN '{OWNER}' END) AS privilege
 )
 -- Versions quote different keywords in names.
-SELECT rolname, replace(replace(concat(privilege, ' ON ', type, ' ', identity), '"', ''), 'pg_catalog.', ''),
-    owner = role OR EXISTS (SELECT FROM aclexplode(nullif(acl, '{}')) WHERE grantee IN (0, role) AND privilege_type = privilege)
+SELECT rolname, replace(replace(concat(privilege, ' ON ', type, ' ', identity), '"', ''), 'pg_catalog.', '') AS description,
+    owner = role OR EXISTS (SELECT FROM aclexplode(nullif(acl, '{}')) WHERE grantee IN (0, role) AND privilege_type = privilege) AS is_direct
 FROM candidates, pg_identify_object(class, oid, column_number)
 WHERE CASE
     WHEN owner = role THEN true

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 
 use dujiang_types::validation::join;
+use serde::Deserialize;
 
 use super::catalog_queries::CatalogQueries;
 use super::declared_roles::privilege_differences;
 use super::stream::{SETUP_TIMEOUT, marker_sql};
 use crate::error::PostgresError;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, literal};
 
 const DIFFERENCES_SHOWN: usize = 20;
 
@@ -46,6 +47,15 @@ enum Attribute {
 type Inventory = BTreeMap<String, BTreeMap<String, Attribute>>;
 
 async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventory, PostgresError> {
+    #[derive(Deserialize)]
+    struct Entry {
+        object: String,
+        name: Option<String>,
+        value: Option<String>,
+        is_privilege: bool,
+        is_statement: bool,
+    }
+
     let queries = CatalogQueries::of(session).await?;
     let sql = format!(
         "{}, definitions (class, oid, part, names, kinds, contents) AS ({}),\n{}",
@@ -53,24 +63,23 @@ async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventor
         queries.definitions,
         include_str!("inventory.sql")
     );
-    let rows = session
+    let entries: Vec<Entry> = session
         .rows_within(SETUP_TIMEOUT, "read the system catalogs", &sql)
-        .await?;
+        .await?
+        .all()?;
 
     let mut objects = Inventory::new();
-    for row in &rows {
-        if privileges == Privileges::Declared && flag(row, 3) {
+    for entry in entries {
+        if privileges == Privileges::Declared && entry.is_privilege {
             continue;
         }
 
-        let attributes = objects
-            .entry(field(row, 0).unwrap_or_default())
-            .or_default();
-        let attribute = match field::<String>(row, 2) {
-            Some(statement) if flag(row, 4) => Attribute::Statement(statement),
+        let attributes = objects.entry(entry.object).or_default();
+        let attribute = match entry.value {
+            Some(statement) if entry.is_statement => Attribute::Statement(statement),
             value => Attribute::Value(value),
         };
-        attributes.insert(field(row, 1).unwrap_or_default(), attribute);
+        attributes.insert(entry.name.unwrap_or_default(), attribute);
     }
 
     Ok(objects)
@@ -96,11 +105,11 @@ async fn is_equivalent(
         literal(expected),
         literal(actual)
     );
-    let result = subscriber.row(operation, &sql).await;
+    let result = subscriber.row::<Option<bool>>(operation, &sql).await;
     subscriber.rows(operation, "ROLLBACK").await?;
 
     match result {
-        Ok(row) => Ok(flag(&row, 0)),
+        Ok(is_equivalent) => Ok(is_equivalent == Some(true)),
         // The publisher's statement is not valid here.
         Err(error) if error.sqlstate().is_some() => Ok(false),
         Err(error) => Err(error),
@@ -144,12 +153,8 @@ async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i1
             format!("{CATALOG_VERSION} AND (NOT relisshared OR relname = 'pg_auth_members')")
         }
     };
-    let query: Vec<String> = session.column("list the system catalogs", &list).await?;
-    let row = session
-        .row("look for schema changes", &query.concat())
-        .await?;
-
-    field(&row, 0).ok_or_else(|| PostgresError::State("the system catalogs are empty".to_owned()))
+    let query: String = session.row("list the system catalogs", &list).await?;
+    session.row("look for schema changes", &query).await
 }
 
 /// A token made from hashes of both databases' system catalogs, which changes when either schema changes. A schema

@@ -31,7 +31,7 @@ attributes (object, name, kind, value) AS (
     FROM pg_database, aclexplode(datacl) WHERE datname = current_database()
 )
 -- Versions quote different keywords in names.
-SELECT replace(replace(object, '"', ''), 'pg_catalog.', ''), name,
-    CASE kind WHEN 'reference' THEN replace(translate(value, '\"', ''), 'pg_catalog.', '') ELSE value END,
-    kind = 'privilege', kind = 'expression'
+SELECT replace(replace(object, '"', ''), 'pg_catalog.', '') AS object, name,
+    CASE kind WHEN 'reference' THEN replace(translate(value, '\"', ''), 'pg_catalog.', '') ELSE value END AS value,
+    (kind = 'privilege') IS TRUE AS is_privilege, (kind = 'expression') IS TRUE AS is_statement
 FROM attributes

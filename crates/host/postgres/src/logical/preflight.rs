@@ -1,9 +1,11 @@
 //! Finds what logical replication cannot copy, and gives the tables without a key a replica identity.
 
+use serde::Deserialize;
+
 use super::catalog_queries::CatalogQueries;
 use super::stream::{IS_EXTENSION_RELATION, SETUP_TIMEOUT};
 use crate::error::PostgresError;
-use crate::sql::{STATEMENT_TIMEOUT, Session, field, flag};
+use crate::sql::{STATEMENT_TIMEOUT, Session};
 
 const FINDINGS_SHOWN: usize = 20;
 
@@ -55,19 +57,26 @@ pub(crate) async fn added_extension_rows(session: &Session) -> Result<Vec<String
 /// # Errors
 /// Names the objects that cannot be copied, each with a remedy.
 pub(crate) async fn check_replicable(session: &Session) -> Result<Vec<String>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Finding {
+        is_obstacle: bool,
+        description: Option<String>,
+    }
+
     let prefix = with_identities(session).await?;
     let sql = format!("{prefix},\n{}", include_str!("preflight.sql"));
-    let rows = session
+    let findings: Vec<Finding> = session
         .rows_within(SETUP_TIMEOUT, "check the schema", &sql)
-        .await?;
+        .await?
+        .all()?;
 
     let mut obstacles = Vec::new();
     let mut notes = Vec::new();
-    for row in &rows {
+    for finding in findings {
         // The application chooses the names, and they are shown in terminals.
-        let description: String = field(row, 1).unwrap_or_default();
+        let description = finding.description.unwrap_or_default();
         let description = description.replace(char::is_control, " ");
-        if flag(row, 0) {
+        if finding.is_obstacle {
             obstacles.push(description);
         } else {
             notes.push(description);

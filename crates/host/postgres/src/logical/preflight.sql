@@ -61,5 +61,5 @@ notes (description) AS (
     WHERE NOT indisvalid AND relkind = 'i'
 )
 -- Only the first findings are shown, so the notes about long locks come first.
-SELECT * FROM (SELECT true, description FROM obstacles UNION ALL SELECT false, description FROM notes) AS findings
+SELECT * FROM (SELECT true AS is_obstacle, description FROM obstacles UNION ALL SELECT false, description FROM notes) AS findings
 ORDER BY description NOT LIKE '% is unlogged, %', description

@@ -2,19 +2,21 @@
 //! settings, and assumes that schema `public` has its initial privileges.
 
 use dujiang_database::schema::SchemaObjects;
-use tokio_postgres::SimpleQueryRow;
+use serde::Deserialize;
 
 use super::stream::SETUP_TIMEOUT;
 use crate::error::PostgresError;
 use crate::options::{declared_roles_sql, owner_statements};
 use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::sql::{Session, field};
+use crate::sql::Session;
 
-/// The index of the column in the result of `privileges.sql` that describes a privilege. The next two columns hold the
-/// SQL that establishes and removes the privilege.
-const DESCRIPTION: usize = 0;
-const ESTABLISH: usize = 1;
-const REMOVE: usize = 2;
+/// A row of `privileges.sql`.
+#[derive(Deserialize)]
+struct Privilege {
+    description: String,
+    establish: String,
+    remove: String,
+}
 
 /// A query for a hash of the owners and privileges of all objects that belong to extensions. The hash is cryptographic, because
 /// an application can add its own objects to an extension, and could choose objects whose changes cancel out in a sum.
@@ -27,20 +29,20 @@ const EXTENSION_ACCESS: &str = "SELECT concat(sha256(convert_to(string_agg(objec
         UNION ALL SELECT classid, objid, refobjid::text FROM pg_shdepend WHERE deptype = 'o'
     ) AS objects (classid, objid, access) JOIN pg_depend USING (classid, objid) WHERE deptype = 'e'";
 
-async fn list(session: &Session) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+async fn list(session: &Session) -> Result<Vec<Privilege>, PostgresError> {
     let sql = format!(
         "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}), roles AS ({}),\n{}",
         declared_roles_sql(),
         include_str!("privileges.sql")
     );
-    session.rows("list the privileges", &sql).await
+    session.rows("list the privileges", &sql).await?.all()
 }
 
-/// Collects one kind of SQL statement from the rows of `privileges.sql`, keyed by the description of the privilege.
-/// `column` selects the statement that establishes the privilege, or the statement that removes it.
-fn statements(rows: &[SimpleQueryRow], column: usize) -> SchemaObjects {
-    rows.iter()
-        .filter_map(|row| Some((field(row, DESCRIPTION)?, field(row, column)?)))
+/// One SQL statement of each privilege, keyed by the description of the privilege.
+fn statements(privileges: &[Privilege], statement: fn(&Privilege) -> &String) -> SchemaObjects {
+    privileges
+        .iter()
+        .map(|privilege| (privilege.description.clone(), statement(privilege).clone()))
         .collect()
 }
 
@@ -54,7 +56,7 @@ pub(crate) async fn copy_privileges(
     subscriber: &Session,
 ) -> Result<(), PostgresError> {
     let owners = owner_statements(publisher).await?.concat();
-    let expected = statements(&list(publisher).await?, ESTABLISH);
+    let expected = statements(&list(publisher).await?, |row| &row.establish);
 
     let operation = "copy the privileges";
     subscriber.rows(operation, "BEGIN").await?;
@@ -64,10 +66,10 @@ pub(crate) async fn copy_privileges(
         .await?;
 
     let rows = list(subscriber).await?;
-    let actual = statements(&rows, ESTABLISH);
+    let actual = statements(&rows, |row| &row.establish);
 
     let mut changes = String::new();
-    for (description, statement) in statements(&rows, REMOVE).iter().chain(&expected) {
+    for (description, statement) in statements(&rows, |row| &row.remove).iter().chain(&expected) {
         if expected.get(description) != actual.get(description) {
             changes.push_str(statement);
         }

@@ -48,9 +48,9 @@ settings AS (
     WHERE setrole IN (TABLE application UNION TABLE roles UNION VALUES (0::oid))
         AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
 )
-SELECT concat(prefix, 'GRANT ', privilege, ' TO ', recipient),
-    concat(prefix, 'GRANT ', privilege, ' TO ', recipient, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END, ';'),
-    concat(prefix, 'REVOKE ', privilege, ' FROM ', recipient, ' CASCADE;')
+SELECT concat(prefix, 'GRANT ', privilege, ' TO ', recipient) AS description,
+    concat(prefix, 'GRANT ', privilege, ' TO ', recipient, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END, ';') AS establish,
+    concat(prefix, 'REVOKE ', privilege, ' FROM ', recipient, ' CASCADE;') AS remove
 FROM grants
 UNION ALL SELECT 'settings of ' || key,
     format('INSERT INTO pg_db_role_setting VALUES (%s, %L);', key, setconfig),

@@ -6,13 +6,14 @@ use dujiang_database::command::Publisher;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_pki::postgres::Tls;
 use jiff::Timestamp;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::LogicalReplication;
 use crate::error::PostgresError;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, literal};
 
 /// The name of the publication, the subscription and the replication slot. No host's slot starts with an underscore.
 pub(crate) const NAME: &str = "_transfer";
@@ -49,7 +50,7 @@ pub(crate) fn relations_sql() -> String {
 }
 
 /// One of the application's tables. A partitioned table stands for its partitions.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) struct Table {
     /// The table's quoted name, with its schema.
     pub(crate) name: String,
@@ -71,38 +72,39 @@ impl Table {
 /// its partitions.
 pub(crate) async fn tables(session: &Session) -> Result<Vec<Table>, PostgresError> {
     let sql = format!(
-        "SELECT c.oid::regclass::text, relkind = 'p', ({}) FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
+        "SELECT c.oid::regclass::text AS name, relkind = 'p' AS is_partitioned, ({}) AS row_hash
+         FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
         include_str!("row_hash.sql"),
         relations_sql()
     );
-    let rows = session.rows("list the tables", &sql).await?;
-
-    let tables = rows.iter().map(|row| Table {
-        name: field(row, 0).unwrap_or_default(),
-        is_partitioned: flag(row, 1),
-        row_hash: field(row, 2).unwrap_or_default(),
-    });
-    Ok(tables.collect())
+    session.rows("list the tables", &sql).await?.all()
 }
 
 /// The state of the database's subscription, if it has one.
 async fn subscription_state(session: &Session) -> Result<Option<ReplicationState>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Subscription {
+        has_failed: bool,
+        is_connected: bool,
+        is_copying: bool,
+    }
+
     let sql = format!(
-        "SELECT apply_error_count + sync_error_count >= {ERRORS_MAX},
-            EXISTS (SELECT FROM pg_stat_subscription WHERE relid IS NULL AND received_lsn IS NOT NULL),
-            EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')
+        "SELECT apply_error_count + sync_error_count >= {ERRORS_MAX} AS has_failed,
+            EXISTS (SELECT FROM pg_stat_subscription WHERE relid IS NULL AND received_lsn IS NOT NULL) AS is_connected,
+            EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r') AS is_copying
          FROM pg_stat_subscription_stats WHERE subname = '{NAME}'"
     );
     let rows = session.rows("read the subscription's state", &sql).await?;
 
-    Ok(rows
-        .first()
-        .map(|row| match (flag(row, 0), flag(row, 1), flag(row, 2)) {
+    Ok(rows.first::<Subscription>()?.map(|row| {
+        match (row.has_failed, row.is_connected, row.is_copying) {
             (true, _, _) => ReplicationState::Failed,
             (false, false, _) => ReplicationState::Disconnected,
             (false, true, true) => ReplicationState::Copying,
             (false, true, false) => ReplicationState::Streaming,
-        }))
+        }
+    }))
 }
 
 /// The state of a primary's replication slot, if it exists.
@@ -110,8 +112,16 @@ pub(crate) async fn slot_status(
     session: &Session,
     slot: &str,
 ) -> Result<Option<LinkStatus>, PostgresError> {
+    #[derive(Deserialize)]
+    struct Slot {
+        has_failed: bool,
+        active: bool,
+        lag_bytes: Option<i64>,
+    }
+
     let sql = format!(
-        "SELECT wal_status = 'lost' OR EXISTS ({TRUNCATED_PARTITIONS}), active, pg_current_wal_lsn() - confirmed_flush_lsn
+        "SELECT (wal_status = 'lost' OR EXISTS ({TRUNCATED_PARTITIONS})) IS TRUE AS has_failed, active,
+            pg_current_wal_lsn() - confirmed_flush_lsn AS lag_bytes
          FROM pg_replication_slots WHERE slot_name = {}",
         literal(slot)
     );
@@ -119,13 +129,13 @@ pub(crate) async fn slot_status(
         .rows("read the replication slot's state", &sql)
         .await?;
 
-    Ok(rows.first().map(|row| LinkStatus {
-        state: match (flag(row, 0), flag(row, 1)) {
+    Ok(rows.first::<Slot>()?.map(|row| LinkStatus {
+        state: match (row.has_failed, row.active) {
             (true, _) => ReplicationState::Failed,
             (false, false) => ReplicationState::Disconnected,
             (false, true) => ReplicationState::Streaming,
         },
-        lag_bytes: field(row, 2),
+        lag_bytes: row.lag_bytes.and_then(|bytes| u64::try_from(bytes).ok()),
     }))
 }
 

@@ -10,6 +10,7 @@ use dujiang_service::files;
 use dujiang_service::process::Priority;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::{SlotRange, tolerant};
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::LogicalReplication;
@@ -26,7 +27,7 @@ use crate::feed::lineage as feeds;
 use crate::installation::Invocation;
 use crate::options::compare_locales;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
-use crate::sql::{Session, WRITE_PROBE, field, flag, identifier, literal};
+use crate::sql::{Session, WRITE_PROBE, identifier, literal};
 use crate::state::Upstream;
 
 /// The `application_name` of a subscriber's connection. The name is not a valid host name, so the subscriber never
@@ -41,16 +42,6 @@ const PUBLISHER_FILE: &str = "publisher.json";
 const PROGRESS_WAIT: Duration = Duration::from_secs(15);
 const PROGRESS_POLL: Duration = Duration::from_millis(100);
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(1800);
-
-pub(crate) async fn major_version(session: &Session) -> Result<u32, PostgresError> {
-    let row = session
-        .row(
-            "read the version",
-            "SELECT current_setting('server_version_num')::int / 10000",
-        )
-        .await?;
-    Ok(field(&row, 0).unwrap_or_default())
-}
 
 /// Where a new logical replication subscription starts: with a copy of the existing rows, or with later changes only.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +72,7 @@ pub(crate) async fn subscribe(
     };
 
     // The password is in a file, and the owner has the tables' privileges without being their owner.
-    let options = if major_version(session).await? >= 16 {
+    let options = if session.major_version().await? >= 16 {
         ", password_required = false, run_as_owner = true"
     } else {
         ""
@@ -179,9 +170,9 @@ impl LogicalReplication<'_> {
             return Err(PostgresError::Missing(obstacles.join("; ")));
         }
 
-        let major = major_version(remote).await?;
+        let major = remote.major_version().await?;
         let mut installation = self.replica.settings.installation.clone();
-        let local_major = major_version(local).await?;
+        let local_major = local.major_version().await?;
         if major > local_major {
             let version = major.to_string();
             let alternatives = installation.alternatives().await;
@@ -297,15 +288,13 @@ impl LogicalReplication<'_> {
     pub async fn copy_progress(self) -> Result<CopyProgress, PostgresError> {
         let session = self.replica.new_session().await?;
         let deadline = Instant::now() + PROGRESS_WAIT;
-        let sql =
-            "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
+        let sql = "SELECT count(*) FILTER (WHERE srsubstate = 'r') AS ready, count(*) AS tables FROM pg_subscription_rel";
 
         loop {
             self.check_subscription(&session).await?;
 
-            let row = session.row("read the copy's progress", sql).await?;
-            let ready = field(&row, 0).unwrap_or_default();
-            let tables = field(&row, 1).unwrap_or(u64::MAX);
+            let CopyProgress { ready, tables } =
+                session.row("read the copy's progress", sql).await?;
             if ready == tables && unvalidated_checks::are_postponed(&session).await? {
                 let remote = self.connect_publisher(&self.publisher()?).await?;
                 let local = self.replica.maintenance_session().await?;
@@ -422,19 +411,30 @@ impl LogicalReplication<'_> {
 
 /// Gives the sequences of one database the state that they have in another. Neither server runs SQL that the other has written.
 pub(crate) async fn copy_sequences(from: &Session, to: &Session) -> Result<(), PostgresError> {
+    #[derive(Deserialize)]
+    struct Sequence {
+        name: String,
+        last_value: i64,
+        is_called: bool,
+    }
+
     let list = format!(
-        "SELECT format('SELECT %L, last_value, is_called FROM %1$s;', c.oid::regclass) FROM {} WHERE relkind = 'S'",
+        "SELECT format('SELECT %L AS name, last_value, is_called FROM %1$s;', c.oid::regclass) FROM {} WHERE relkind = 'S'",
         relations_sql()
     );
     let queries: Vec<String> = from.column("list the sequences", &list).await?;
-    let rows = from.rows("read the sequences", &queries.concat()).await?;
+    let sequences: Vec<Sequence> = from
+        .rows("read the sequences", &queries.concat())
+        .await?
+        .all()?;
 
     let mut statements = Vec::new();
-    for row in &rows {
-        let (name, value) = field::<String>(row, 0)
-            .zip(field::<i64>(row, 1))
-            .ok_or_else(|| PostgresError::State("a sequence has no value".to_owned()))?;
-
+    for Sequence {
+        name,
+        last_value,
+        is_called,
+    } in sequences
+    {
         // The source of an import may have no outbox. `setval` ignores a null.
         let lookup = if dujiang_outbox::OBJECTS.contains(&name.as_str()) {
             "to_regclass"
@@ -442,9 +442,8 @@ pub(crate) async fn copy_sequences(from: &Session, to: &Session) -> Result<(), P
             "regclass"
         };
         statements.push(format!(
-            "SELECT setval({lookup}({}), {value}, {});",
-            literal(&name),
-            flag(row, 2)
+            "SELECT setval({lookup}({}), {last_value}, {is_called});",
+            literal(&name)
         ));
     }
 

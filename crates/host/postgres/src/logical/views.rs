@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::stream::SCAN_TIMEOUT;
 use crate::error::PostgresError;
-use crate::materialized_views::{APPLICATION_SETTINGS, IS_POPULATED, KEY, LIST, QUOTED_NAME};
-use crate::sql::{Session, field, flag};
+use crate::materialized_views::{APPLICATION_SETTINGS, LIST, MaterializedView};
+use crate::sql::Session;
 
 /// SQL that begins a transaction, deletes the refresh markers, and returns the materialized views that the publisher
 /// has refreshed. See `ddl_lock.sql`.
@@ -21,25 +21,24 @@ pub(crate) async fn refresh_materialized_views(
     subscriber: &Session,
 ) -> Result<(), PostgresError> {
     let operation = "list the materialized views";
-    let views = subscriber.rows(operation, LIST).await?;
+    let views: Vec<MaterializedView> = subscriber.rows(operation, LIST).await?.all()?;
     if views.is_empty() {
         return Ok(());
     }
 
-    let originals = publisher.rows(operation, LIST).await?;
+    let originals: Vec<MaterializedView> = publisher.rows(operation, LIST).await?.all()?;
     let populated: BTreeSet<String> = originals
-        .iter()
-        .filter(|row| flag(row, IS_POPULATED))
-        .filter_map(|row| field(row, KEY))
+        .into_iter()
+        .filter(|view| view.is_populated)
+        .map(|view| view.key)
         .collect();
     let refreshed: Vec<String> = subscriber.column(operation, TAKE_MARKERS).await?;
 
     let mut statements = vec![APPLICATION_SETTINGS.to_owned()];
     for view in &views {
-        let key: String = field(view, KEY).unwrap_or_default();
-        let name: String = field(view, QUOTED_NAME).unwrap_or_default();
-        let has_data = populated.contains(&key);
-        if has_data != flag(view, IS_POPULATED) || refreshed.contains(&key) {
+        let name = &view.name;
+        let has_data = populated.contains(&view.key);
+        if has_data != view.is_populated || refreshed.contains(&view.key) {
             let data = if has_data { "DATA" } else { "NO DATA" };
             statements.push(format!(
                 "REFRESH MATERIALIZED VIEW {name} WITH {data}; ANALYZE {name}"

@@ -9,6 +9,6 @@ used AS (
 )
 SELECT CASE WHEN seqincrement > 0 AND atttypid = ANY ('{int2,int4,int8}'::regtype[]) THEN format(
         'SELECT setval(%L, least(greatest(max(%I), (SELECT last_value FROM %1$s)), %3$s)) FROM %4$s;',
-        seqrelid::regclass, name, seqmax, relation) END,
+        seqrelid::regclass, name, seqmax, relation) END AS advance,
     setval(seqrelid, seqstart, false)
 FROM used JOIN pg_sequence ON seqrelid = sequence

@@ -10,6 +10,7 @@ use dujiang_service::process::Priority;
 use dujiang_types::Secret;
 use dujiang_types::validation::join;
 use futures_util::{SinkExt as _, TryStreamExt as _};
+use serde::Deserialize;
 use tokio::task::spawn_blocking;
 use tokio_postgres::error::SqlState;
 
@@ -22,7 +23,7 @@ use crate::installation::Invocation;
 use crate::logical::dump::{DUMP_ARGS, executable_sql};
 use crate::logical::privileges::copy_privileges;
 use crate::logical::stream::SCAN_TIMEOUT;
-use crate::logical::subscriber::{copy_sequences, major_version};
+use crate::logical::subscriber::copy_sequences;
 use crate::replica::Replica;
 use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, identifier, literal};
@@ -60,7 +61,7 @@ impl MaskedTransfer<'_> {
         let plans = plan(self.original, policy).await?;
         let original = self.original.new_session().await?;
         let masked = self.masked.new_session().await?;
-        let version = major_version(&masked).await?;
+        let version = masked.major_version().await?;
 
         // The application may have revoked its own privileges.
         let prepare =
@@ -247,6 +248,11 @@ async fn restart_masked_sequences(
     original: &Session,
     plans: &[TablePlan],
 ) -> Result<String, PostgresError> {
+    #[derive(Deserialize)]
+    struct Restarted {
+        advance: Option<String>,
+    }
+
     let mut columns = Vec::new();
     for TablePlan { table, rules } in plans {
         for (column, rule) in table.columns.iter().zip(rules) {
@@ -268,6 +274,9 @@ async fn restart_masked_sequences(
         columns.join(", "),
         include_str!("sequences.sql")
     );
-    let statements: Vec<String> = original.column("set the sequences", &sql).await?;
-    Ok(statements.concat())
+    let sequences: Vec<Restarted> = original.rows("set the sequences", &sql).await?.all()?;
+    Ok(sequences
+        .into_iter()
+        .filter_map(|sequence| sequence.advance)
+        .collect())
 }

@@ -7,14 +7,15 @@ use dujiang_types::hooks::HooksSpec;
 use dujiang_types::ids::multirange;
 use dujiang_types::scope::name_of;
 use dujiang_types::{Epoch, SlotRange};
-use jiff::Timestamp;
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::ReplicaReconciler;
 use super::sessions::TIMEOUT;
 use crate::error::PostgresError;
 use crate::logical::LogicalReplication;
-use crate::sql::{Session, field, literal};
+use crate::rows::UnixMicros;
+use crate::sql::{Session, literal};
 use crate::unproven_promotion::PENDING;
 
 /// How long the reconciliation after a promotion without proof waits for another unit's running transactions to end,
@@ -42,23 +43,28 @@ impl ReplicaReconciler<'_> {
         peers: Vec<Peer>,
         hooks: &HooksSpec,
     ) -> Result<Option<ReconciliationReport>, PostgresError> {
+        #[derive(Deserialize)]
+        struct Pending {
+            epoch: Epoch,
+            complete_until: UnixMicros,
+        }
+
         let own = self.replica.maintenance_session().await?;
         own.rows("wait for an earlier attempt", LOCK).await?;
-        let Some(row) = own
-            .rows("read the pending promotions", PENDING)
-            .await?
-            .pop()
+        let pending = own.rows("read the pending promotions", PENDING).await?;
+        let Some(Pending {
+            epoch,
+            complete_until,
+        }) = pending.first()?
         else {
             return Ok(None);
         };
 
-        let epoch = Epoch(field(&row, 0).unwrap_or(u64::MAX));
-        let to = field(&row, 1).and_then(|micros| Timestamp::from_microsecond(micros).ok());
         let reconciliation = Reconciliation {
             copy: String::new(),
             // One operation can outlast another promotion, which the hook must not take for a repetition.
             operation: format!("{operation}-{epoch}"),
-            to: to.unwrap_or_default(),
+            to: complete_until.0,
             slots,
             purpose: Purpose::Promotion,
             peers,

@@ -10,12 +10,13 @@ use dujiang_types::ids::multirange;
 use dujiang_types::scope::name_of;
 use futures_util::SinkExt as _;
 use jiff::{SignedDuration, Timestamp};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::PostgresError;
-use crate::sql::{field, identifier, literal};
+use crate::rows::{Rows, UnixMicros};
+use crate::sql::{identifier, literal};
 
 /// How long before the restored time the export of facts begins, to allow for transactions that were running then.
 /// Facts are the rows that other databases provide about what has happened since. A peer's clock skew is added to this
@@ -171,7 +172,7 @@ impl Reconciler<'_> {
 
         // Which tables exist decides the queries, and a peer is not written to, not even for a temporary function.
         let queries = run(session, "list a peer's tables", include_str!("export.sql")).await?;
-        for query in queries.iter().filter_map(|row| field::<String>(row, 0)) {
+        for query in queries.all::<String>()? {
             self.stream(peer, session, &query).await?;
         }
 
@@ -212,15 +213,15 @@ impl Reconciler<'_> {
 
         let finish = format!(
             "{}
-             SELECT outcome, left(kind, {REPORT_NAME_CHARS_MAX}), sum(count) FROM pg_temp.restore_report
+             SELECT outcome AS name, left(kind, {REPORT_NAME_CHARS_MAX}) AS kind, least(sum(count), {}) AS count FROM pg_temp.restore_report
              WHERE count > 0 AND outcome IN ('unresolved', 'advanced', 'exhausted', 'discarded', 'replayed')
              GROUP BY 1, 2 ORDER BY outcome IN ('discarded', 'replayed'), outcome = 'exhausted', 3 DESC LIMIT {REPORT_ROWS_MAX};
              COMMIT",
-            include_str!("discarded.sql")
+            include_str!("discarded.sql"), u64::MAX
         );
         let rows = run(self.copy, "commit the reconciliation", &finish).await?;
 
-        Ok(self.report(&rows))
+        Ok(self.report(rows.all()?))
     }
 
     /// Lets the application act on the results of the other units, and checks the copy. Returns the number of unresolved discrepancies.
@@ -245,15 +246,18 @@ impl Reconciler<'_> {
             "SELECT count(*) FROM {apply}({REQUEST}); SELECT {unresolved}()::bigint LIMIT 1"
         );
         let rows = run(self.copy, "run the application's apply hook", &call).await?;
-        let discrepancies: Option<u64> = rows.get(1).and_then(|row| field(row, 0));
+        // The first statement returns one row. The hook may return no row, NULL or a negative number.
+        let counts: Vec<Option<i64>> = rows.all()?;
+        let discrepancies = counts
+            .get(1)
+            .and_then(|count| u64::try_from((*count)?).ok());
 
         let call = format!("BEGIN READ ONLY; SELECT count(*) FROM {check}({REQUEST}); ROLLBACK");
         let rows = run(self.copy, "run the application's check hook", &call).await?;
-        match rows.first().and_then(|row| field::<u64>(row, 0)) {
-            Some(0) => Ok(discrepancies.unwrap_or_default()),
+        match rows.one::<u64>()? {
+            0 => Ok(discrepancies.unwrap_or_default()),
             count => Err(PostgresError::State(format!(
-                "the units disagree: {check} returned {} rows; restore all units, or to another time",
-                count.unwrap_or_default()
+                "the units disagree: {check} returned {count} rows; restore all units, or to another time"
             ))),
         }
     }
@@ -350,24 +354,21 @@ impl Reconciler<'_> {
         table.finish().await.map(drop).map_err(failed)
     }
 
-    fn report(&self, rows: &[SimpleQueryRow]) -> ReconciliationReport {
+    fn report(&self, rows: Vec<Outcome>) -> ReconciliationReport {
         let mut report = ReconciliationReport {
             is_complete: self.reconciliation.is_complete(),
             ..ReconciliationReport::default()
         };
 
-        for row in rows {
+        for Outcome { name, kind, count } in rows {
             // The application chooses the names, and they reach terminals.
-            let kind = field::<String>(row, 1)
-                .unwrap_or_default()
-                .replace(char::is_control, " ");
-            let count = field(row, 2).unwrap_or(u64::MAX);
+            let kind = kind.unwrap_or_default().replace(char::is_control, " ");
 
-            match field::<String>(row, 0).as_deref() {
-                Some("unresolved") => report.unresolved = count,
-                Some("advanced") => report.sequences = count,
-                Some("exhausted") => report.exhausted_sequences.push(kind),
-                Some("replayed") => {
+            match name.as_str() {
+                "unresolved" => report.unresolved = count,
+                "advanced" => report.sequences = count,
+                "exhausted" => report.exhausted_sequences.push(kind),
+                "replayed" => {
                     report.replayed.insert(kind, count);
                 }
                 _ => {
@@ -380,27 +381,24 @@ impl Reconciler<'_> {
     }
 }
 
-async fn read_clock(session: &Client) -> Result<Timestamp, PostgresError> {
-    let sql = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1e6)::bigint";
-    let rows = run(session, "read the clock", sql).await?;
-    rows.first()
-        .and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok())
-        .ok_or_else(|| PostgresError::State("the server returned no time".to_owned()))
+/// A row of the report: how often something of one kind was advanced, replayed or discarded, for example.
+#[derive(Deserialize)]
+struct Outcome {
+    name: String,
+    kind: Option<String>,
+    count: u64,
 }
 
-async fn run(
-    session: &Client,
-    operation: &'static str,
-    sql: &str,
-) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+async fn read_clock(session: &Client) -> Result<Timestamp, PostgresError> {
+    let sql = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1e6)::bigint";
+    let UnixMicros(now) = run(session, "read the clock", sql).await?.one()?;
+    Ok(now)
+}
+
+async fn run(session: &Client, operation: &'static str, sql: &str) -> Result<Rows, PostgresError> {
     let messages = session
         .simple_query(sql)
         .await
         .map_err(|source| PostgresError::Sql { operation, source })?;
-    let rows = messages.into_iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(row),
-        _ => None,
-    });
-
-    Ok(rows.collect())
+    Ok(Rows::new(operation, messages))
 }

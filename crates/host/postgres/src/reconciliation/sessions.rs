@@ -10,7 +10,7 @@ use super::ReplicaReconciler;
 use super::reconciler::{Reconciler, precheck};
 use crate::error::PostgresError;
 use crate::logical::LogicalReplication;
-use crate::sql::{STATEMENT_TIMEOUT, Session, field};
+use crate::sql::{STATEMENT_TIMEOUT, Session};
 
 /// The time limit of a whole reconciliation or check. The agent enforces the limit itself, because a hook could lift a
 /// timeout on the server.
@@ -121,7 +121,7 @@ impl<'a> ReplicaReconciler<'a> {
             .await
             .ok()?;
 
-        field(rows.first()?, 0)
+        rows.one().ok()
     }
 
     pub(super) fn reconciler(

@@ -45,8 +45,9 @@ macro_rules! index_bloat {
                 ORDER BY relpages DESC, relname LIMIT ",
             $count,
             ")
-            SELECT regexp_replace(indrelid::regclass::text, '^public[.]', ''), largest.relname, largest.relpages::bigint * 8192,
-                greatest(0, largest.relpages - 1 - ceil(largest.reltuples / greatest(1, floor((8192 - 40) * 0.9 / bytes)))) * 8192,
+            SELECT regexp_replace(indrelid::regclass::text, '^public[.]', '') AS table_name, largest.relname AS index_name,
+                largest.relpages::bigint * 8192 AS size,
+                greatest(0, largest.relpages - 1 - ceil(largest.reltuples / greatest(1, floor((8192 - 40) * 0.9 / bytes)))) * 8192 AS bloat,
                 indexrelid
             FROM largest CROSS JOIN LATERAL (
                 SELECT 4 + 8 + CASE WHEN max(stanullfrac) > 0 THEN 8 ELSE 0 END

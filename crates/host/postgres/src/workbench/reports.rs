@@ -8,13 +8,13 @@ use dujiang_database::health::{
     HealthFormat, HealthProbe, HealthTopic, HealthValue, HealthValues, ROWS_MAX,
 };
 use tokio::time::sleep;
-use tokio_postgres::SimpleQueryRow;
 
 use super::fragments::{RECORDED_STATEMENTS, index_bloat, is_platform_statement, redacted_query};
-use crate::error::PostgresError;
+use crate::error::{PostgresError, RowError};
 use crate::replica::Replica;
+use crate::rows::Row;
 use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::sql::{Session, field, literal};
+use crate::sql::{Session, literal};
 
 /// The sessions in lock queues. A session that only blocks comes first, and the others follow in the order of their arrival.
 const BLOCKING: &str = concat!(
@@ -22,10 +22,10 @@ const BLOCKING: &str = concat!(
         SELECT pid, pg_blocking_pids(pid) AS blockers, waitstart, concat_ws(' ', mode, locktype, relation::regclass) AS lock
         FROM pg_locks WHERE NOT granted
     )
-    SELECT pid, array_to_string(blockers[:3], ', ') || CASE WHEN cardinality(blockers) > 3 THEN ', ...' ELSE '' END, state,
-        extract(epoch FROM clock_timestamp() - xact_start), extract(epoch FROM clock_timestamp() - waitstart), lock, ",
+    SELECT pid, array_to_string(blockers[:3], ', ') || CASE WHEN cardinality(blockers) > 3 THEN ', ...' ELSE '' END AS blocked_by, state,
+        extract(epoch FROM clock_timestamp() - xact_start) AS transaction, extract(epoch FROM clock_timestamp() - waitstart) AS waiting, lock, ",
     redacted_query!(),
-    " FROM pg_stat_activity LEFT JOIN waiting USING (pid)
+    " AS statement FROM pg_stat_activity LEFT JOIN waiting USING (pid)
     WHERE blockers IS NOT NULL OR pid IN (SELECT unnest(blockers) FROM waiting)
     ORDER BY blockers IS NOT NULL, waitstart, pid"
 );
@@ -68,21 +68,22 @@ impl Replica {
                 &format!("{query} LIMIT {ROWS_MAX} + 1"),
             )
             .await?;
-        Ok(rows.iter().map(|row| values(probe.topic, row)).collect())
+        rows.map(|row| values(probe.topic, row))
     }
 }
 
-fn values(topic: HealthTopic, row: &SimpleQueryRow) -> HealthValues {
-    let columns = topic.columns().iter().enumerate();
-    columns
-        .filter_map(|(index, (name, format))| {
-            let value = match format {
-                HealthFormat::Text => HealthValue::Text(field(row, index)?),
-                _ => HealthValue::Number(field(row, index)?),
-            };
-            Some(((*name).to_owned(), value))
-        })
-        .collect()
+/// Reads the columns that `topic` names, except those that are NULL.
+fn values(topic: HealthTopic, row: Row<'_>) -> Result<HealthValues, RowError> {
+    let mut values = HealthValues::new();
+    for (name, format) in topic.columns() {
+        let value = if matches!(format, HealthFormat::Text) {
+            row.get::<Option<String>>(name)?.map(HealthValue::Text)
+        } else {
+            row.get::<Option<f64>>(name)?.map(HealthValue::Number)
+        };
+        values.extend(value.map(|value| ((*name).to_owned(), value)));
+    }
+    Ok(values)
 }
 
 /// For a sample, reads the counters and waits. The returned query subtracts those earlier counters.
@@ -98,13 +99,13 @@ async fn statements_sql(session: &Session, probe: HealthProbe) -> Result<String,
     if probe.sample_s > 0 {
         let snapshot =
             format!("SELECT jsonb_agg(to_jsonb(totals) - 'query') FROM ({totals}) AS totals");
-        earlier = field(&session.row("read the statistics", &snapshot).await?, 0);
+        earlier = session.row("read the statistics", &snapshot).await?;
         sleep(Duration::from_secs(probe.sample_s.into())).await;
     }
 
     // A counter that has fallen was reset during the sample.
     Ok(format!(
-        "SELECT queryid, seconds, calls, seconds / calls, rows, {} FROM (
+        "SELECT queryid AS query_id, seconds AS total_time, calls, seconds / calls AS mean_time, rows, {} AS statement FROM (
             SELECT later.queryid, query, later.seconds - coalesce(earlier.seconds, 0) AS seconds,
                 later.calls - coalesce(earlier.calls, 0) AS calls, later.rows - coalesce(earlier.rows, 0) AS rows
             FROM ({totals}) AS later
@@ -123,9 +124,9 @@ async fn statements_sql(session: &Session, probe: HealthProbe) -> Result<String,
 fn bloat_sql() -> String {
     format!(
         "SELECT * FROM (
-            SELECT oid::regclass, NULL::regclass, relpages::bigint * 8192 AS size,
+            SELECT oid::regclass AS table, NULL::regclass AS index, relpages::bigint * 8192 AS size,
                 (relpages - ceil(reltuples / greatest(1, floor(8168 * coalesce(fillfactor, 100) / 100 / bytes)))) * 8192 AS bloat,
-                pg_stat_get_dead_tuples(oid)
+                pg_stat_get_dead_tuples(oid) AS dead_rows
             FROM pg_class,
                 LATERAL (SELECT 28 + 8 * ceil(sum((1 - stanullfrac) * stawidth) / 8) AS bytes
                     FROM pg_statistic WHERE starelid = oid AND NOT stainherit) AS entry,
@@ -134,7 +135,7 @@ fn bloat_sql() -> String {
             WHERE relkind IN ('r', 'm') AND reltuples >= 0 AND (bytes IS NOT NULL OR reltuples = 0) AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA})
             UNION ALL
             SELECT indrelid::regclass, indexrelid::regclass, size, bloat, NULL
-            FROM ({}) AS estimate (table_name, index_name, size, bloat, indexrelid) JOIN pg_index USING (indexrelid)
+            FROM ({}) AS estimate JOIN pg_index USING (indexrelid)
          ) AS relations WHERE bloat >= greatest(1 << 20, size / 5) ORDER BY bloat DESC",
         index_bloat!(1000)
     )
@@ -147,10 +148,10 @@ fn bloat_sql() -> String {
 /// transactions committed. The period is then unknown.
 fn indexes_sql() -> String {
     format!(
-        "SELECT indrelid::regclass, indexrelid::regclass, CASE WHEN indisvalid THEN 'unused' ELSE 'invalid' END,
-            relpages::bigint * 8192,
+        "SELECT indrelid::regclass AS table, indexrelid::regclass AS index, CASE WHEN indisvalid THEN 'unused' ELSE 'invalid' END AS state,
+            relpages::bigint * 8192 AS size,
             CASE WHEN coalesce(promoted_at, created_at) IS NOT NULL
-                THEN extract(epoch FROM now() - greatest(promoted_at, created_at, stats_reset)) END
+                THEN extract(epoch FROM now() - greatest(promoted_at, created_at, stats_reset)) END AS observed_for
          FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid, pg_xact_commit_timestamp(pg_index.xmin) AS created_at,
             (SELECT max(pg_xact_commit_timestamp(xmin)) AS promoted_at FROM dujiang.fence) AS fence,
             (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()) AS statistics

@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::sql::{Session, field, literal};
+use crate::sql::{Session, literal};
 
 /// The time limit for one table or index.
 const RELATION_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -138,7 +138,7 @@ impl Replica {
         let rows = session
             .rows_within(RELATION_TIMEOUT, "look up an index", &query)
             .await?;
-        let needed = REBUILD_SPACE_FACTOR * rows.first().and_then(|row| field(row, 0)).unwrap_or(0);
+        let needed = REBUILD_SPACE_FACTOR * rows.one::<Option<u64>>()?.unwrap_or(0);
 
         let pgdata = self.pgdata();
         let disk = self
