@@ -22,6 +22,7 @@ use dujiang_types::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId, slot_of}
 
 use crate::affinity::AffinityHost;
 use crate::boundary::{is_internal_path, may_resolve_to};
+use crate::profile::Profile;
 use crate::table::{ApplicationRoute, BackendRoute, CertificateRoute, Grant, PublishedRoute};
 use crate::{Mode, RoutingTable, slot_of_key};
 
@@ -117,8 +118,8 @@ pub struct CompiledApplication {
     pub policies: BTreeMap<String, TrafficPolicySpec>,
     /// If the application has a canary, the applications whose requests can lead to that canary, including itself.
     pub(crate) canary_callers: BTreeSet<AppId>,
-    /// Whether the application runs behind sidecars.
-    pub has_sidecars: bool,
+    /// How the application's requests are treated.
+    pub profile: &'static Profile,
     pub(crate) connector: Connector,
     /// Whether the web process is a singleton.
     pub is_singleton: bool,
@@ -135,7 +136,7 @@ pub struct CompiledApplication {
     pub(crate) routes: Vec<RouteRule>,
     /// For each slot, the index into [`CompiledTable::units`] of the unit that owns the slot, or `UNOWNED`.
     slots: Box<[u16]>,
-    /// The index of the application's unit, if the application runs behind sidecars and has exactly one unit. That unit
+    /// The index of the application's unit, if the application has exactly one unit and its profile says that this unit
     /// also gets the requests without a routing key.
     only_unit: Option<usize>,
 }
@@ -179,7 +180,7 @@ impl CompiledApplication {
             },
             cache: route.cache,
             connector: route.connector,
-            has_sidecars: route.connector == Connector::Sidecar,
+            profile: Profile::of(route.connector),
             is_singleton: route.is_singleton,
             is_in_dmz: route.is_in_dmz,
             metrics: route.metrics.clone(),
@@ -242,7 +243,7 @@ impl CompiledApplication {
 
     /// Whether the application serves the platform's internal paths, as an application on the SDK or with aliases does.
     pub fn has_internal_paths(&self) -> bool {
-        !self.has_sidecars || self.routes.iter().any(|rule| rule.aliases)
+        self.profile.has_internal_paths || self.routes.iter().any(|rule| rule.aliases)
     }
 
     /// Whether clients must be refused `path`, because it may lead to an endpoint that only the platform may use, such
@@ -263,11 +264,9 @@ impl CompiledApplication {
             .and_then(|rule| rule.limits)
             .unwrap_or_default();
 
-        if self.has_sidecars {
-            limits.timeout_s.get_or_insert(RouteLimits::TIMEOUT_S);
-            if !self.is_in_dmz {
-                limits.body_bytes.get_or_insert(RouteLimits::BODY_BYTES);
-            }
+        limits.timeout_s = limits.timeout_s.or(self.profile.default_timeout_s);
+        if !self.is_in_dmz {
+            limits.body_bytes = limits.body_bytes.or(self.profile.default_body_bytes);
         }
 
         limits
@@ -390,7 +389,7 @@ impl CompiledTable {
                 .enumerate()
                 .filter(|(_, unit)| unit.application == index);
             application.only_unit = match (own.next(), own.next()) {
-                (Some((unit, _)), None) if application.has_sidecars => Some(unit),
+                (Some((unit, _)), None) if application.profile.has_default_unit => Some(unit),
                 _ => None,
             };
             hostnames.extend(

@@ -44,9 +44,8 @@ pub struct SidecarRoutes {
     pub direct: Option<DirectTable>,
     /// The applications whose open direct calls may go on, even if new ones must take the gateway.
     pub callers: Vec<String>,
-    /// The applications that this application may call; `None` from a gateway of an earlier version.
-    #[serde(default)]
-    pub callees: Option<Callees>,
+    /// The applications that this application may call.
+    pub callees: Callees,
 }
 
 /// What one application's sidecars on one host need for direct calls.
@@ -84,7 +83,7 @@ impl CompiledApplication {
     pub fn direct_callers(&self) -> impl Iterator<Item = &str> {
         self.grants
             .iter()
-            .filter(|grant| self.has_sidecars && grant.is_direct())
+            .filter(|grant| self.profile.has_direct_calls && grant.is_direct())
             .map(|grant| grant.caller.as_str())
     }
 }
@@ -100,14 +99,15 @@ impl CompiledTable {
 
         SidecarRoutes {
             callers: callers.map(str::to_owned).collect(),
-            callees: Some(self.callees(id)),
+            callees: self.callees(id),
             assignments: self.assignments(id),
             direct: self.direct_table(id),
         }
     }
 
     fn direct_table(&self, id: &str) -> Option<DirectTable> {
-        let own = Some(&self.applications[self.application(id)?]).filter(|own| own.has_sidecars)?;
+        let own = Some(&self.applications[self.application(id)?])
+            .filter(|own| own.profile.has_direct_calls)?;
         let mut table = RoutingTable {
             version: self.version,
             revoked: self.revoked.clone(),

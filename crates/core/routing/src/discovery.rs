@@ -14,7 +14,7 @@ use crate::table::Grant;
 pub const HEADER_PROTOCOL: &str = "dujiang-protocol";
 /// The protocol of a `GET` of [`LOOKUP_PATH`], which the callee's sidecar answers with its program's Dubbo interfaces.
 pub const PROTOCOL_LOOKUP: &str = "lookup";
-/// The path of a lookup. A sidecar of an earlier version passes a lookup to its program, so the path must be harmless.
+/// The path of a lookup.
 pub const LOOKUP_PATH: &str = "/.dujiang/providers";
 /// The header that a gateway adds to a lookup. The value is [`CompiledApplication::permitted_interfaces`]. A caller can
 /// add further values, so an interface is disclosed only if every value [`discloses`] the interface.
@@ -32,7 +32,8 @@ pub struct Callee {
     /// Whether the application is in the caller's environment.
     pub is_neighbor: bool,
     /// Whether the application answers lookups. An application on the SDK does not.
-    pub has_sidecars: bool,
+    #[serde(rename = "has_sidecars")]
+    pub answers_lookups: bool,
 }
 
 /// Whether a value of [`HEADER_INTERFACES`] lets the caller discover `interface`.
@@ -91,7 +92,7 @@ impl CompiledTable {
                 let callee = Callee {
                     uid: application.uid.clone(),
                     is_neighbor: sibling_id(caller, name) == application.id.as_str(),
-                    has_sidecars: application.has_sidecars,
+                    answers_lookups: application.profile.answers_lookups,
                 };
                 callees.insert(name.to_owned(), callee);
             }

@@ -14,6 +14,7 @@ mod incomplete;
 pub mod key;
 mod load_balancer;
 pub mod policy;
+pub mod profile;
 pub mod table;
 
 pub use decision::{CompiledTable, Destination, HeaderText, RoutingRejection, Target};

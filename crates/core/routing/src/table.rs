@@ -140,7 +140,7 @@ pub struct ApplicationRoute {
 }
 
 /// The wire form of a [`Connector`]: `true` for a sidecar.
-pub(crate) mod connector_flag {
+mod connector_flag {
     use dujiang_api::application::workload::Connector;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
@@ -148,14 +148,14 @@ pub(crate) mod connector_flag {
         clippy::trivially_copy_pass_by_ref,
         reason = "serde passes a reference"
     )]
-    pub(crate) fn serialize<S: Serializer>(
+    pub(super) fn serialize<S: Serializer>(
         connector: &Connector,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.serialize_bool(*connector == Connector::Sidecar)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Connector, D::Error> {
         Ok(if bool::deserialize(deserializer)? {

@@ -14,25 +14,25 @@ use dujiang_types::Revision;
 use tokio::sync::watch;
 
 use crate::accept::Listeners;
-use crate::access_log::{self, AccessLogQueue};
-use crate::calls::Edges;
-use crate::canary::CanaryCounts;
-use crate::certificates::ApplicationCertificates;
-use crate::control_link::ControlLink;
-use crate::direct::DirectCalls;
+use crate::admin::metrics::Metrics;
+use crate::control::certificates::ApplicationCertificates;
+use crate::control::link::ControlLink;
+use crate::control::readiness::Readiness;
 use crate::error::Error;
-use crate::health::HealthRegistry;
 use crate::limits::CONNECT_MAX;
-use crate::metrics::Metrics;
 use crate::options::{AccessLog, Options};
-use crate::policies::Policies;
 use crate::published::{PublishedCounts, PublishedPorts};
-use crate::readiness::Readiness;
-use crate::response_journal::{self, JournalQueue};
-use crate::stats::Counts;
-use crate::threads::{self, Event};
+use crate::telemetry::access_log::{self, AccessLogQueue};
+use crate::telemetry::calls::Edges;
+use crate::telemetry::canary::CanaryCounts;
+use crate::telemetry::response_journal::{self, JournalQueue};
+use crate::telemetry::stats::Counts;
+use crate::threads::{self, Event, affinity};
+use crate::throttle::policies::Policies;
+use crate::upstream::direct::DirectCalls;
+use crate::upstream::health::HealthRegistry;
 use crate::worker::{self, TlsConfig};
-use crate::{affinity, dns, listen};
+use crate::{dns, listen};
 
 /// A running gateway. Dropping it stops it, as [`stop`](Self::stop) does.
 pub struct Gateway {

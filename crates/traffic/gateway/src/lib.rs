@@ -6,6 +6,8 @@
 //!                                                └─► hold until the table changes
 //! ```
 //!
+//! `request/mod.rs` shows the stages of a request in order.
+//!
 //! Each worker thread has its own listeners (`SO_REUSEPORT`), runtime, connection pools and counters. A separate thread
 //! talks to the control plane, so traffic continues during a control plane outage.
 //!
@@ -16,56 +18,23 @@
 //! A DMZ gateway is the same program with a reduced table. It forwards every request to its host's gateway.
 
 mod accept;
-mod access_log;
-mod address_limit;
 mod admin;
-mod affinity;
-mod alias;
-mod cache;
-mod calls;
-mod canary;
-mod certificates;
-mod chunked;
-mod context;
-mod control_link;
-mod counter;
-mod cutover;
-mod direct;
+mod control;
 mod dns;
 mod downstream;
-mod enforcement;
 mod error;
-mod forward;
 mod gateway;
-mod grpc;
-mod health;
-mod hold;
-mod holder;
-mod http2;
 pub mod limits;
 mod listen;
-mod metered;
-mod metrics;
+mod message;
 mod options;
-mod payload;
-mod policies;
 mod problem;
-mod proxy;
 mod published;
-mod readiness;
-mod response_body;
-mod response_head;
-mod response_journal;
-mod revocation;
-mod sanitize;
-mod session_affinity;
-mod shedding;
-mod spool;
-mod stats;
+mod request;
+mod telemetry;
 mod threads;
-mod trace;
+mod throttle;
 mod upstream;
-mod websocket;
 mod worker;
 
 pub use error::Error;

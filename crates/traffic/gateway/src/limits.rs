@@ -27,9 +27,6 @@ pub const REPLAY_BODY_BYTES_MAX: usize = 64 << 10;
 /// The disk space per thread for storing request bodies that are too large for memory, so that they can be retried. It
 /// is used only for applications behind sidecars. Beyond it, bodies are streamed.
 pub const SPOOLED_BYTES_MAX: usize = 1 << 30;
-/// The most retries of a request that is routed to no unit, for an application behind sidecars. Each retry goes to the
-/// next instance. It also limits the retries of such an application's reads that get no response.
-pub const KEYLESS_RETRIES_MAX: u32 = 3;
 /// The delay before the gateway's first retry of a request, unless a new routing table ends the wait. It doubles with
 /// each retry, up to `BACKOFF_MAX`.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(5);

@@ -21,23 +21,23 @@ use dujiang_types::HostId;
 use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::access_log::AccessLogQueue;
-use crate::calls::{EdgeView, Edges};
-use crate::canary::CanaryCounts;
-use crate::cutover;
+use crate::control::readiness::Readiness;
+use crate::downstream::holder::Holder;
 use crate::downstream::{ClientState, Clock};
-use crate::health::HealthRegistry;
-use crate::holder::Holder;
 use crate::limits::{
     DRAIN_MAX, RELEASED_PER_UNIT_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK,
 };
+use crate::message::payload::BufferBudget;
 use crate::options::Limits;
-use crate::payload::BufferBudget;
-use crate::policies::{ApplicationPolicies, Policies};
-use crate::readiness::Readiness;
-use crate::response_journal::JournalQueue;
-use crate::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
+use crate::telemetry::access_log::AccessLogQueue;
+use crate::telemetry::calls::{EdgeView, Edges};
+use crate::telemetry::canary::CanaryCounts;
+use crate::telemetry::cutover;
+use crate::telemetry::response_journal::JournalQueue;
+use crate::telemetry::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
+use crate::throttle::policies::{ApplicationPolicies, Policies};
 use crate::upstream::Upstream;
+use crate::upstream::health::HealthRegistry;
 
 pub(crate) struct WorkerConfig {
     pub(crate) number: usize,

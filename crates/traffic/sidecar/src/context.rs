@@ -149,7 +149,7 @@ impl Context {
                 }) => {
                     self.callers.send_replace(callers);
                     self.callees
-                        .send_if_modified(|old| std::mem::replace(old, callees.clone()) != callees);
+                        .send_if_modified(|old| old.replace(callees.clone()) != Some(callees));
                     let UnitAssignments {
                         version: new,
                         units,

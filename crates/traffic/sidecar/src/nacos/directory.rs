@@ -57,10 +57,10 @@ impl Directory {
     }
 
     /// The names of the callees that can have Dubbo interfaces.
-    pub(super) fn callees_with_sidecars(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn callees_to_look_up(&self) -> impl Iterator<Item = &String> {
         self.callees
             .iter()
-            .filter(|(_, callee)| callee.has_sidecars)
+            .filter(|(_, callee)| callee.answers_lookups)
             .map(|(name, _)| name)
     }
 
@@ -168,7 +168,7 @@ mod tests {
         let callee = |name: &str| Callee {
             uid: name.to_owned(),
             is_neighbor: name != "foreign",
-            has_sidecars: true,
+            answers_lookups: true,
         };
         names
             .iter()

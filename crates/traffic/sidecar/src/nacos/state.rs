@@ -116,7 +116,7 @@ impl State {
     /// Asks one instance of each callee for its Dubbo interfaces. A callee that does not answer keeps its last interfaces.
     pub(super) async fn look_up_providers(&self) {
         let callees: Vec<String> = lock(&self.directory)
-            .callees_with_sidecars()
+            .callees_to_look_up()
             .cloned()
             .collect();
         let lookups = callees.iter().map(|callee| async move {
