@@ -251,7 +251,7 @@ impl Pool {
         tls: Tls,
         application_name: &str,
     ) -> Self {
-        // Version 0.1 of the SDK has no suffix, so an application's SQL can recognize the sessions of that version.
+        // The SQL functions of version 0.2 take a session without the suffix for a session of version 0.1.
         let mut config = Config::new();
         config
             .dbname(&entry.database)

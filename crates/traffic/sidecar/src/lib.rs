@@ -14,8 +14,6 @@
 //! its routes from the host's gateway, so it needs no control plane.
 
 mod bucket;
-mod bucket_mount;
-mod bucket_quota;
 mod cache;
 mod context;
 mod database;
@@ -23,20 +21,15 @@ mod direct;
 mod dubbo;
 mod egress;
 mod endpoints;
-mod health;
 mod ingress;
-mod launcher;
 mod member;
 mod metrics;
 mod nacos;
 mod otlp;
-mod pod_lease;
 mod program;
-mod program_client;
 mod registrations;
 mod sandbox;
 mod services;
-mod socket_owner;
 
 use std::io;
 use std::net::SocketAddr;
@@ -60,16 +53,16 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::bucket_mount::BucketMount;
+use crate::bucket::mount::BucketMount;
 use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::endpoints::Endpoints;
 use crate::ingress::Upstream;
-use crate::launcher::LaunchedProgram;
 pub use crate::member::LocalVolume;
 use crate::member::{Member, MemberSetup, Scripts};
-use crate::pod_lease::PodLease;
-pub use crate::pod_lease::Singleton;
+use crate::program::launcher::{self, LaunchedProgram};
+use crate::program::pod_lease::PodLease;
+pub use crate::program::pod_lease::Singleton;
 pub use crate::program::{Launch, Sandbox};
 use crate::program::{LocalProgram, Program};
 
@@ -395,7 +388,7 @@ async fn serve_requests(
         let stopped = async {
             tokio::select! {
                 () = shutdown => {}
-                error = upstream.monitor(is_run_by_kubelet) => return Err(error),
+                error = ingress::monitor(&upstream, is_run_by_kubelet) => return Err(error),
             }
             stop.send_replace(true);
             Ok(Instant::now())

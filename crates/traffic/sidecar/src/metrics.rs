@@ -13,6 +13,14 @@ pub(crate) fn is_own_metric(text: &str) -> bool {
             .any(|prefix| text.starts_with(prefix))
 }
 
+/// Keeps the samples of a program's metrics whose names have no prefix that is reserved for the platform.
+pub(crate) fn own_metrics(text: &str) -> String {
+    text.lines()
+        .filter(|line| is_own_metric(line))
+        .flat_map(|line| [line, "\n"])
+        .collect()
+}
+
 /// The Prometheus metrics that a sidecar exports for its program: the responses by status class, and the CPU time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metrics {

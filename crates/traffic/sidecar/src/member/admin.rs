@@ -19,8 +19,8 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::state::Member;
-use crate::ingress::{LIMITS, own_metrics};
-use crate::metrics::Metrics;
+use crate::ingress::LIMITS;
+use crate::metrics::{Metrics, own_metrics};
 
 /// The time between two runs of the `metrics` script. A scrape gets the last result, because its timeout is too short
 /// for a script.

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
-use crate::launcher;
+use crate::program::launcher;
 
 /// The most output that is read from a script whose output is not streamed, in bytes.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;

@@ -12,6 +12,7 @@
 mod directory;
 mod documents;
 mod payload;
+mod request;
 mod server;
 mod session;
 mod state;

@@ -10,11 +10,13 @@ use dujiang_types::scope::name_of;
 use dujiang_types::{Code, Problem};
 use jiff::Timestamp;
 use md5::{Digest as _, Md5};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::payload::Message;
+use super::request::{
+    DocumentKey, KnownDocument, Listening, Page, Publication, Registration, Request, ServiceKey,
+    ServiceQuery,
+};
 use super::state::State;
 use crate::registrations::Instance;
 
@@ -26,23 +28,19 @@ const ERROR_NO_HANDLER: u16 = 302;
 /// The most services, and the most documents, that one connection watches.
 const WATCHES_MAX: usize = 4_096;
 
-/// The name under which a client watches a document. The sidecar only repeats the namespace, `tenant`, in its answers.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct DocumentKey {
-    data_id: String,
-    group: String,
-    tenant: Option<String>,
+/// Why a request gets an `ErrorResponse`.
+struct Refusal {
+    code: u16,
+    message: String,
 }
 
-/// The name under which a client watches a service. The sidecar only repeats the group and the clusters in its answers.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ServiceKey {
-    service_name: String,
-    group_name: String,
-    #[serde(alias = "cluster")]
-    clusters: Option<String>,
+impl From<Problem> for Refusal {
+    fn from(problem: Problem) -> Self {
+        Self {
+            code: problem.status,
+            message: problem.detail,
+        }
+    }
 }
 
 pub(super) struct Session {
@@ -64,16 +62,15 @@ impl Session {
 
     /// Answers one request. A refusal is also logged, because Nacos's clients write their log to a file of their own.
     pub(super) async fn respond(&self, request: &Message) -> Message {
-        let mut response = self
-            .handle(request)
-            .await
-            .unwrap_or_else(|problem| error(problem.status, &problem.detail));
-
-        if response.kind == "ErrorResponse" {
-            let cause = response.body["message"].as_str();
-            tracing::warn!(request = request.kind, cause, "refused a Nacos request");
+        let mut response = self.handle(request).await.unwrap_or_else(|refusal| {
+            tracing::warn!(
+                request = request.kind,
+                cause = refusal.message,
+                "refused a Nacos request"
+            );
             self.state.context.nacos_errors.inc();
-        }
+            Message::new("ErrorResponse", failure(refusal.code, &refusal.message))
+        });
 
         let has_failed = response.body.get("errorCode").is_some();
         response.body["resultCode"] = json!(if has_failed {
@@ -85,33 +82,38 @@ impl Session {
         response
     }
 
-    async fn handle(&self, Message { kind, body }: &Message) -> Result<Message, Problem> {
-        let (kind, body) = match kind.as_str() {
-            "ServerCheckRequest" => (
+    async fn handle(&self, message: &Message) -> Result<Message, Refusal> {
+        let Some(request) = Request::parse(message)? else {
+            let other = &message.kind;
+            return Err(Refusal {
+                code: ERROR_NO_HANDLER,
+                message: format!(
+                    "Dujiang does not support {other}; see the page Compatibility of its documentation"
+                ),
+            });
+        };
+
+        let (kind, body) = match request {
+            Request::CheckServer => (
                 "ServerCheckResponse",
                 json!({"connectionId": random_id(), "supportAbilityNegotiation": false}),
             ),
-            "HealthCheckRequest" => ("HealthCheckResponse", json!({})),
+            Request::CheckHealth => ("HealthCheckResponse", json!({})),
 
-            "InstanceRequest" => ("InstanceResponse", self.register(body)?),
-            "BatchInstanceRequest" => ("BatchInstanceResponse", self.register(body)?),
-            "ServiceQueryRequest" => ("QueryServiceResponse", self.query_service(body).await?),
-            "SubscribeServiceRequest" => {
-                ("SubscribeServiceResponse", self.query_service(body).await?)
+            Request::Register(change) => ("InstanceResponse", self.register(change)?),
+            Request::RegisterBatch(change) => ("BatchInstanceResponse", self.register(change)?),
+            Request::QueryService(query) => {
+                ("QueryServiceResponse", self.query_service(query).await?)
             }
-            "ServiceListRequest" => ("ServiceListResponse", self.list_services(body).await?),
-
-            "ConfigQueryRequest" => ("ConfigQueryResponse", self.query_document(body)?),
-            "ConfigBatchListenRequest" => ("ConfigChangeBatchListenResponse", self.listen(body)?),
-            "ConfigPublishRequest" => ("ConfigPublishResponse", self.publish(body)?),
-            "ConfigRemoveRequest" => ("ConfigRemoveResponse", self.publish(body)?),
-
-            other => {
-                let message = format!(
-                    "Dujiang does not support {other}; see the page Compatibility of its documentation"
-                );
-                return Ok(error(ERROR_NO_HANDLER, &message));
+            Request::Subscribe(query) => {
+                ("SubscribeServiceResponse", self.query_service(query).await?)
             }
+            Request::ListServices(page) => ("ServiceListResponse", self.list_services(page).await?),
+
+            Request::QueryDocument(key) => ("ConfigQueryResponse", self.query_document(&key)?),
+            Request::Listen(change) => ("ConfigChangeBatchListenResponse", self.listen(change)?),
+            Request::Publish(change) => ("ConfigPublishResponse", self.publish(change)?),
+            Request::Remove(change) => ("ConfigRemoveResponse", self.publish(change)?),
         };
 
         Ok(Message::new(kind, body))
@@ -149,49 +151,34 @@ impl Session {
         pushes
     }
 
-    fn register(&self, body: &Value) -> Result<Value, Problem> {
-        let key: ServiceKey = parse(body)?;
-        let instances = match body["type"].as_str() {
-            Some("registerInstance") => vec![parse(&body["instance"])?],
-            Some("batchRegisterInstance") => parse(&body["instances"])?,
-            Some("deregisterInstance") => Vec::new(),
-            _ => {
-                return Err(Problem::new(
-                    Code::RequestInvalid,
-                    "the type of the registration is unknown",
-                ));
-            }
-        };
-
+    fn register(&self, registration: Registration) -> Result<Value, Problem> {
         let context = &self.state.context;
         lock(&context.registrations).register(
             name_of(&context.name),
-            &key.service_name,
-            instances,
+            &registration.key.service_name,
+            registration.instances,
         )?;
         self.state.changes.send_replace(());
-        Ok(json!({"type": body["type"]}))
+        Ok(json!({"type": registration.operation}))
     }
 
     /// Answers a query. If the request has the field `subscribe`, also starts or ends the subscription.
-    async fn query_service(&self, body: &Value) -> Result<Value, Problem> {
-        let key: ServiceKey = parse(body)?;
-        if body["subscribe"] == false {
+    async fn query_service(&self, query: ServiceQuery) -> Result<Value, Problem> {
+        let ServiceQuery { key, subscribe } = query;
+        if subscribe == Some(false) {
             lock(&self.services).remove(&key);
             return Ok(service_info(&key, &[]));
         }
 
         let instances = self.state.discover(&key.service_name).await?;
         let response = service_info(&key, &instances);
-        if body["subscribe"] == true {
+        if subscribe == Some(true) {
             self.watch(&self.services, key, instances)?;
         }
         Ok(response)
     }
 
-    async fn list_services(&self, body: &Value) -> Result<Value, Problem> {
-        let page: usize = parse(&body["pageNo"])?;
-        let page_size: usize = parse(&body["pageSize"])?;
+    async fn list_services(&self, page: Page) -> Result<Value, Problem> {
         self.state.wait_for_callees().await?;
 
         let mut names = lock(&self.state.directory).service_names();
@@ -202,17 +189,17 @@ impl Session {
                 .cloned(),
         );
 
-        let skipped = page.saturating_sub(1).saturating_mul(page_size);
-        let listed: Vec<&String> = names.iter().skip(skipped).take(page_size).collect();
+        let skipped = page.number.saturating_sub(1).saturating_mul(page.size);
+        let listed: Vec<&String> = names.iter().skip(skipped).take(page.size).collect();
         Ok(json!({"count": names.len(), "serviceNames": listed}))
     }
 
-    fn query_document(&self, body: &Value) -> Result<Value, Problem> {
-        let key: DocumentKey = parse(body)?;
+    fn query_document(&self, key: &DocumentKey) -> Result<Value, Problem> {
         let Some(content) = self.state.content(&key.group, &key.data_id)? else {
-            return Ok(
-                json!({"errorCode": ERROR_CONFIG_NOT_FOUND, "message": "the document does not exist"}),
-            );
+            return Ok(failure(
+                ERROR_CONFIG_NOT_FOUND,
+                "the document does not exist",
+            ));
         };
 
         let content_type = match key.data_id.rsplit_once('.') {
@@ -224,19 +211,18 @@ impl Session {
     }
 
     /// Starts or ends the watches of several documents, and lists the documents of which the client has an outdated text.
-    fn listen(&self, body: &Value) -> Result<Value, Problem> {
+    fn listen(&self, listening: Listening) -> Result<Value, Problem> {
         let mut changed = Vec::new();
 
-        for listened in parse::<Vec<Value>>(&body["configListenContexts"])? {
-            let key: DocumentKey = parse(&listened)?;
-            if body["listen"] == false {
+        for KnownDocument { key, md5: known } in listening.documents {
+            if listening.listen == Some(false) {
                 lock(&self.documents).remove(&key);
                 continue;
             }
 
             // One unreadable document must not end the watches of the other documents.
-            let known = listened["md5"].as_str().unwrap_or_default();
-            let digest = self.digest(&key).unwrap_or_else(|_| known.to_owned());
+            let known = known.unwrap_or_default();
+            let digest = self.digest(&key).unwrap_or_else(|_| known.clone());
             if digest != known {
                 changed.push(key.clone());
             }
@@ -246,20 +232,23 @@ impl Session {
         Ok(json!({"changedConfigs": changed}))
     }
 
-    /// Stores a document, or removes the document if the request has no content.
-    fn publish(&self, body: &Value) -> Result<Value, Problem> {
-        let key: DocumentKey = parse(body)?;
-        let content = parse(&body["content"])?;
+    fn publish(&self, publication: Publication) -> Result<Value, Problem> {
+        let Publication {
+            key,
+            content,
+            expected_md5,
+        } = publication;
 
         let current = self.digest(&key)?;
-        if let Some(expected) = body["casMd5"].as_str()
+        if let Some(expected) = expected_md5
             && !expected.is_empty()
             && !current.is_empty()
             && expected != current
         {
-            return Ok(
-                json!({"errorCode": RESULT_FAILURE, "message": "the document has changed since it was read"}),
-            );
+            return Ok(failure(
+                RESULT_FAILURE,
+                "the document has changed since it was read",
+            ));
         }
 
         let context = &self.state.context;
@@ -325,20 +314,9 @@ fn service_info(key: &ServiceKey, instances: &[Instance]) -> Value {
     }})
 }
 
-fn error(code: u16, message: &str) -> Message {
-    Message::new(
-        "ErrorResponse",
-        json!({"errorCode": code, "message": message}),
-    )
-}
-
-fn parse<T: DeserializeOwned>(value: &Value) -> Result<T, Problem> {
-    T::deserialize(value).map_err(|error| {
-        Problem::new(
-            Code::RequestInvalid,
-            format!("the request is malformed: {error}"),
-        )
-    })
+/// The body of a response that reports a failure.
+fn failure(code: u16, message: &str) -> Value {
+    json!({"errorCode": code, "message": message})
 }
 
 fn md5(content: &str) -> String {

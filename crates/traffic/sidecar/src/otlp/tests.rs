@@ -27,7 +27,7 @@ use super::endpoint::{Endpoint, MEDIA_TYPE, REQUEST_BYTES_MAX};
 use super::receiver::{Drops, Receiver, SPAN_BYTES_PER_WINDOW, Signal, WINDOW};
 use super::request::{DropReason, ITEM_BYTES_MAX};
 use super::series::{EXPIRY, POINTS_PER_METRIC_MAX, SERIES_MAX};
-use crate::program_client::ProgramClient;
+use crate::ingress::program_client::ProgramClient;
 
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);

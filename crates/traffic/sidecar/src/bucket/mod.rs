@@ -2,6 +2,9 @@
 //!
 //! An S3 gateway closes the connection after an error, so the retry of any S3 client can reach another gateway.
 
+pub(crate) mod mount;
+mod quota;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::bucket_quota::Relay;
+use crate::bucket::quota::Relay;
 use crate::context::Context;
 
 const MOUNT_PATH: &str = "/shared";

@@ -1,6 +1,8 @@
 //! Serves the program's service calls. A call goes directly to the callee's sidecar if possible, and otherwise to the
 //! host's gateway.
 
+mod socket_owner;
+
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -32,8 +34,8 @@ use crate::direct::caller::{Attempt, Caller};
 use crate::direct::grpc::{self, Handler};
 use crate::direct::message::remove_headers;
 use crate::dubbo;
+use crate::egress::socket_owner::peer_uid;
 use crate::registrations::Protocol;
-use crate::socket_owner::peer_uid;
 
 const LIMITS: Limits = Limits::DEFAULT;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
-use crate::health::Unready;
+use crate::ingress::health::Unready;
 
 /// How long an idle connection to the program is kept. The time is short because an idle connection can occupy one of
 /// the program's workers.

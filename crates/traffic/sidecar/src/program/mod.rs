@@ -1,5 +1,8 @@
 //! Starts the application's program with its own directory, environment, user and limits.
 
+pub(crate) mod launcher;
+pub(crate) mod pod_lease;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -18,9 +21,9 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
 use tokio::process::{Child, Command};
 
-use crate::bucket_mount::BucketMount;
+use crate::bucket::mount::BucketMount;
 use crate::context::Context;
-use crate::launcher::LaunchedProgram;
+use crate::program::launcher::LaunchedProgram;
 use crate::services;
 
 /// The directories and the isolation with which the sidecar starts the program.

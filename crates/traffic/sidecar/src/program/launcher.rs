@@ -16,7 +16,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 
 use crate::context::RETRY_DELAY;
-use crate::pod_lease::PodLease;
+use crate::program::pod_lease::PodLease;
 
 /// The size limit of the launcher's answer, in bytes.
 const OUTCOME_BYTES_MAX: u64 = 4 << 20;
