@@ -16,6 +16,7 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_hosts::work_report;
 use dujiang_pki::{Acceptor, AllowedPeers, TlsListener};
 use dujiang_service::http::{Limits, Server};
+use dujiang_service::retry::Retry;
 use dujiang_types::HostId;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -120,11 +121,10 @@ impl FakeHosts {
 
     /// Waits until every host that is up has received the current state, and the controllers have reacted to its reports.
     pub async fn tick(&self, server: &TestServer) {
-        let started = Instant::now();
+        let mut retry = Retry::every(POLL_INTERVAL).within(DEADLINE);
         for (name, (host, _)) in &self.running {
             while !self.is_down(name) && !report_if_current(server, name, host).await {
-                assert!(started.elapsed() < DEADLINE, "{name} does not catch up");
-                tokio::time::sleep(POLL_INTERVAL).await;
+                assert!(retry.pause().await, "{name} does not catch up");
             }
         }
 

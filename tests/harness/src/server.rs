@@ -22,6 +22,7 @@ use dujiang_failover::EvidenceKey;
 use dujiang_hosts::AssignmentKeys;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
+use dujiang_service::retry::Retry;
 use dujiang_store::Store;
 use dujiang_types::Problem;
 use dujiang_waves::MigrationCredentials;
@@ -322,10 +323,9 @@ impl TestServer {
 
     /// Waits until the server is the leader and its controllers have settled.
     pub async fn wait_for_leadership(&self) {
-        let started = Instant::now();
+        let mut retry = Retry::every(POLL_INTERVAL).within(DEADLINE);
         while self.app().leader.term().is_none() {
-            assert!(started.elapsed() < DEADLINE, "the server was not elected");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            assert!(retry.pause().await, "the server was not elected");
         }
 
         // A first leader stores the built-in standards, which would otherwise race with a test's own writes.

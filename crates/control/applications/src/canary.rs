@@ -3,7 +3,9 @@
 use dujiang_api::ConditionStatus;
 use dujiang_api::application::Application;
 use dujiang_api::application::canary::Canary;
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::application::instances::{ApplicationStatus, DataCenterInstances};
+use dujiang_control_core::conditions;
 use dujiang_release::rollout::RolloutSpec;
 use dujiang_types::DcId;
 
@@ -33,10 +35,8 @@ pub(crate) fn apply(
 
     if let Some(revision) = status.canary.as_ref().map(|ended| ended.revision) {
         let is_promoted = status.template(revision) == Some(&application.spec.template());
-        let has_failed = status
-            .conditions
-            .iter()
-            .any(|condition| condition.status == ConditionStatus::False);
+        let has_failed = conditions::find(&status.conditions, UPDATED)
+            .is_some_and(|condition| condition.status == ConditionStatus::False);
         if is_promoted && !has_failed {
             for dc in application
                 .spec

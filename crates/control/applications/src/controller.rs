@@ -14,6 +14,7 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
+use dujiang_control_core::conditions;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::initial_unit::initial_unit;
@@ -147,10 +148,7 @@ impl Controller for Rollouts {
         }
 
         if application.status != stored.status {
-            let reason = application
-                .status
-                .conditions
-                .first()
+            let reason = conditions::find(&application.status.conditions, UPDATED)
                 .map(|condition| condition.reason.as_str());
             tracing::info!(application = id, reason, "rollout changed");
             cluster.save(application).await?;
@@ -169,9 +167,7 @@ fn is_settled(application: &Application, hosts: &BTreeMap<DcId, Vec<HostState>>)
 fn without_database(application: &Application, cause: &str, now: Timestamp) -> ApplicationStatus {
     let mut status = application.status.clone();
     let reason = format!("cannot create the database: {cause}");
-    let since = status
-        .conditions
-        .first()
+    let since = conditions::find(&status.conditions, UPDATED)
         .filter(|condition| condition.reason == reason)
         .map_or(now, |condition| condition.since);
 

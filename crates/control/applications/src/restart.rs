@@ -2,6 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::application::process::START_TIMEOUT_S_MAX;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
@@ -9,6 +10,7 @@ use dujiang_api::operation::command::RestartApplication;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
+use dujiang_control_core::conditions;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_release::rollout::RolloutSpec;
@@ -56,6 +58,7 @@ impl Workflow for RestartWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RestartApplication,
@@ -66,28 +69,14 @@ impl Workflow for RestartWorkflow {
         let mut application = require_active(&ctx.cluster, &params.application).await?;
         check_no_canary(&ctx.cluster, &application).await?;
 
-        if step == RestartStep::Start {
-            application.status.retired_revision = application.status.last_revision;
-            application.status.conditions.clear();
-            ctx.txn.save(&application)?;
-            return Ok(Progress::Done);
-        }
-
-        match application.status.conditions.first() {
-            Some(condition) if condition.status == ConditionStatus::False => {
-                Err(rejected(condition.reason.clone()))
-            }
-            // A data center that is down follows when it returns.
-            Some(condition)
-                if condition.status == ConditionStatus::True
-                    || condition.reason.starts_with("no host in") =>
-            {
-                operation
-                    .status
-                    .log("completed", &condition.reason, ctx.cluster.now());
+        match step {
+            RestartStep::Start => {
+                application.status.retired_revision = application.status.last_revision;
+                application.status.conditions.clear();
+                ctx.txn.save(&application)?;
                 Ok(Progress::Done)
             }
-            _ => Ok(Progress::Waiting),
+            RestartStep::Finalize => await_rollout(ctx, &application, operation),
         }
     }
 
@@ -127,5 +116,28 @@ async fn check_no_canary(cluster: &Cluster, application: &Application) -> ApiRes
             rollout.spec.operation
         ))),
         None => Ok(()),
+    }
+}
+
+fn await_rollout(
+    ctx: &Context,
+    application: &Application,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    match conditions::find(&application.status.conditions, UPDATED) {
+        Some(condition) if condition.status == ConditionStatus::False => {
+            Err(rejected(condition.reason.clone()))
+        }
+        // A data center that is down follows when it returns.
+        Some(condition)
+            if condition.status == ConditionStatus::True
+                || condition.reason.starts_with("no host in") =>
+        {
+            operation
+                .status
+                .log("completed", &condition.reason, ctx.cluster.now());
+            Ok(Progress::Done)
+        }
+        _ => Ok(Progress::Waiting),
     }
 }

@@ -24,6 +24,7 @@ use dujiang_api::application::instances::{
 };
 use dujiang_api::protocol::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
+use dujiang_control_core::conditions;
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, HostId};
 use jiff::Timestamp;
@@ -49,10 +50,7 @@ pub(crate) fn is_complete(
     }: &Application,
 ) -> bool {
     status.observed_generation == metadata.generation
-        && status
-            .conditions
-            .iter()
-            .any(|condition| condition.status == ConditionStatus::True)
+        && conditions::is_met(&status.conditions, UPDATED)
 }
 
 /// Advances an application's rollout by one step, and returns the new status. A data center without a reporting host is
@@ -80,7 +78,7 @@ pub(crate) fn advance(
         };
         status.data_centers.entry(dc.clone()).or_insert(initial);
     }
-    let mut previous = status.conditions.pop();
+    let mut previous = conditions::find(&status.conditions, UPDATED).cloned();
     if status.observed_generation != generation {
         previous = None;
     }

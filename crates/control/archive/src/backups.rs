@@ -9,6 +9,7 @@ use dujiang_api::status::Restored;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_backup::Error;
 use dujiang_control_core::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_control_core::conditions;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::keys::backup_recipients;
 use dujiang_control_core::{Cluster, UnfencedStore, codec};
@@ -79,7 +80,7 @@ impl BackupState {
             SignedDuration::from_hours(repository.spec.archive.store_backup_hours.into());
         Ok(has_passed(interval, last.taken_at, cluster.now())
             || self.inputs != Inputs::current(cluster)?
-            || !status::is_met(&self.conditions, BACKED_UP))
+            || !conditions::is_met(&self.conditions, BACKED_UP))
     }
 }
 

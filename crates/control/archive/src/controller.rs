@@ -10,6 +10,7 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::archive::{
     Archive, ArchiveState, Gap, collections, repository_of, unavailable,
 };
+use dujiang_control_core::conditions;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_control_core::error::ApiResult;
 use dujiang_store::Txn;
@@ -100,7 +101,7 @@ fn is_due(cluster: &Cluster, state: &ArchiveState) -> ApiResult<bool> {
     let interval = SignedDuration::from_secs(repository.spec.archive.interval_s.into());
     Ok(has_passed(interval, archived_at, cluster.now())
         || state.repository_revision != repository.metadata.revision
-        || !status::is_met(&state.conditions, ARCHIVING))
+        || !conditions::is_met(&state.conditions, ARCHIVING))
 }
 
 async fn archive_if_due(cluster: &Cluster, mut state: ArchiveState) -> ApiResult<()> {

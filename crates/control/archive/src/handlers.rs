@@ -12,6 +12,7 @@ use dujiang_api::backup::archive::{ArchiveStatus, StoreBackupInfo};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::archive::{Archive, ArchiveState, repository_of};
 use dujiang_control_core::caller::Operator;
+use dujiang_control_core::conditions::is_met;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_service::routes;
@@ -96,7 +97,7 @@ async fn get_archive_status(State(cluster): State<Arc<Cluster>>) -> ApiResult<Js
         (ARCHIVING, records.archived_at, LAG_MAX),
         (BACKED_UP, backed_up_at, BACKUP_AGE_MAX),
     ] {
-        if status::is_met(&conditions, kind)
+        if is_met(&conditions, kind)
             && at.is_some_and(|at| status::has_passed(age_max, at, cluster.now()))
         {
             let reason = "the next attempt is overdue; check that the repository responds";

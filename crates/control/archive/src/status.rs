@@ -1,6 +1,7 @@
 //! The conditions of the archive.
 
 use dujiang_api::{Condition, ConditionStatus};
+use dujiang_control_core::conditions::renewed;
 use jiff::{SignedDuration, Timestamp};
 
 /// The archive's condition that its last pass copied all finished records from the control store to the repository.
@@ -23,26 +24,10 @@ pub(crate) fn set(
     (status, reason): (ConditionStatus, &str),
     now: Timestamp,
 ) {
-    let unchanged = conditions
-        .iter()
-        .find(|old| old.kind == kind && old.status == status);
-    let since = unchanged.map_or(now, |old| old.since);
-
+    let new = renewed(conditions, kind, (status, reason.to_owned()), now);
     conditions.retain(|old| old.kind != kind);
-    conditions.push(Condition {
-        kind: kind.to_owned(),
-        status,
-        reason: reason.to_owned(),
-        since,
-    });
+    conditions.push(new);
     conditions.sort_by(|left, right| left.kind.cmp(&right.kind));
-}
-
-/// Whether the condition `kind` has the status `True`. A missing or unknown condition is not met.
-pub(crate) fn is_met(conditions: &[Condition], kind: &str) -> bool {
-    conditions
-        .iter()
-        .any(|condition| condition.kind == kind && condition.status == ConditionStatus::True)
 }
 
 /// Whether `interval` has passed since `since`. Also true if `since` is at least `interval` in the future, so that a

@@ -6,12 +6,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use dujiang_pki::Connector;
+use dujiang_service::retry::Retry;
 use ipnet::Ipv4Net;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::incus::{self, Incus, text};
 
@@ -223,7 +224,6 @@ pub(crate) async fn confirm(incus: &Incus, addresses: &[&str]) -> Result<(), Err
     let down_ports = json!({"op": "select", "table": "Logical_Switch_Port", "columns": ["addresses"],
         "where": [["type", "==", ""], ["up", "!=", true], ["enabled", "!=", false]]});
 
-    let deadline = Instant::now() + SYNC_TIMEOUT;
     let mut results = database
         .transact(&[counters.clone(), increment_nb_cfg()])
         .await?;
@@ -232,14 +232,14 @@ pub(crate) async fn confirm(incus: &Incus, addresses: &[&str]) -> Result<(), Err
         .ok_or(Error::Behind)?;
 
     let queries = [counters, down_ports];
+    let mut retry = Retry::every(POLL_INTERVAL).within(SYNC_TIMEOUT);
     loop {
-        sleep(POLL_INTERVAL).await;
+        if !retry.pause().await {
+            return Err(Error::Behind);
+        }
         results = database.transact(&queries).await?;
         if results[0]["rows"][0]["hv_cfg"].as_i64() > Some(before) {
             break;
-        }
-        if Instant::now() > deadline {
-            return Err(Error::Behind);
         }
     }
 

@@ -20,6 +20,7 @@ pub mod cache;
 pub mod caller;
 pub mod cluster;
 pub mod codec;
+pub mod conditions;
 pub mod controller;
 pub mod database_certificates;
 pub mod deletion;

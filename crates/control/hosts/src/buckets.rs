@@ -15,6 +15,7 @@ use dujiang_assignment::{BucketReport, StorageReport};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::new_object;
 use dujiang_control_core::cache::{ResourceCache, transaction};
+use dujiang_control_core::conditions::renewed;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_control_core::deletion::{
     DependencyGraph, PURGE_FINALIZER, awaits_final_backup, final_backups,
@@ -282,18 +283,9 @@ fn conditions(
 ) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for (kind, (status, summary)) in CONDITIONS.into_iter().zip(verdicts) {
-        let unchanged = old
-            .iter()
-            .find(|old| old.kind == kind && old.status == status);
         let mut reasons = vec![summary.as_ref()];
         reasons.extend(details.iter().map(String::as_str));
-
-        conditions.push(Condition {
-            kind: kind.to_owned(),
-            status,
-            reason: reasons.join("; "),
-            since: unchanged.map_or(now, |old| old.since),
-        });
+        conditions.push(renewed(old, kind, (status, reasons.join("; ")), now));
     }
 
     conditions

@@ -1,33 +1,12 @@
 //! Turns the reports of a service's members into the service's conditions.
 
+use dujiang_api::ConditionStatus;
 use dujiang_api::service::{ServiceLoss, ServiceMember, ServiceMemberState};
-use dujiang_api::{Condition, ConditionStatus};
-use jiff::Timestamp;
 
 use crate::observation::ObservedMember;
 
 /// The status of a condition, with its reason.
 pub(crate) type Verdict = (ConditionStatus, String);
-
-/// Builds a condition, which keeps its time from `old` while its status is unchanged.
-pub(crate) fn condition(
-    old: &[Condition],
-    kind: &str,
-    verdict: Verdict,
-    now: Timestamp,
-) -> Condition {
-    let (status, reason) = verdict;
-    let unchanged = old
-        .iter()
-        .find(|old| old.kind == kind && old.status == status);
-
-    Condition {
-        kind: kind.to_owned(),
-        status,
-        reason,
-        since: unchanged.map_or(now, |old| old.since),
-    }
-}
 
 /// Describes a member for the service's status.
 pub(crate) fn describe(member: &ObservedMember) -> ServiceMember {

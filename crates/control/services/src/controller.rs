@@ -11,13 +11,14 @@ use dujiang_api::service::{
 };
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
+use dujiang_control_core::conditions::{find, is_met, renewed};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::{Cluster, admission};
 use serde_json::json;
 
-use crate::conditions::{self, Verdict, condition};
+use crate::conditions::{self, Verdict};
 use crate::final_backup;
 use crate::observation::{is_configured, observe};
 
@@ -160,7 +161,7 @@ fn stopped(service: &Service, cluster: &Cluster) -> ServiceStatus {
     let verdict = (ConditionStatus::False, reason.to_owned());
 
     ServiceStatus {
-        conditions: vec![condition(
+        conditions: vec![renewed(
             &service.status.conditions,
             READY,
             verdict,
@@ -233,7 +234,7 @@ fn status(
     ServiceStatus {
         observed_generation,
         conditions: verdicts
-            .map(|(kind, verdict)| condition(&old.conditions, kind, verdict, cluster.now()))
+            .map(|(kind, verdict)| renewed(&old.conditions, kind, verdict, cluster.now()))
             .into(),
         members,
         applications: set
@@ -258,7 +259,7 @@ fn updated(
         application.spec.service_generation == Some(service.metadata.generation)
             && application.status.observed_generation == application.metadata.generation
     });
-    match current.and_then(|application| application.status.conditions.first()) {
+    match current.and_then(|application| find(&application.status.conditions, UPDATED)) {
         Some(condition) => (condition.status, condition.reason.clone()),
         None => (
             ConditionStatus::Unknown,
@@ -277,13 +278,9 @@ fn export_metrics(cluster: &Cluster) {
         .filter(|service| service.metadata.deleted_at.is_none())
     {
         let sample = |kind: &str| {
-            let mut conditions = service.status.conditions.iter();
-            let is_met = conditions.any(|condition| {
-                condition.kind == kind && condition.status == ConditionStatus::True
-            });
             (
                 vec![("application", service.id().to_owned())],
-                f64::from(is_met),
+                f64::from(is_met(&service.status.conditions, kind)),
             )
         };
 

@@ -15,9 +15,9 @@ use dujiang_database::operation::{BackupDatabase, CancelSession, DeleteCopy, Res
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::SchemaDrift;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
+use dujiang_service::retry::Retry;
 use dujiang_types::{AppId, UnitId};
 use serde_json::{Value, from_value};
-use tokio::time::{Instant, sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -266,7 +266,7 @@ impl Suite<'_> {
         pointer: &str,
         condition: &dyn Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + TIMEOUT;
+        let mut retry = Retry::every(POLL_INTERVAL).within(TIMEOUT);
         loop {
             let document: Value = self.operator.get(path).await.unwrap();
             if let Some(value) = document.pointer(pointer).filter(|value| condition(value)) {
@@ -274,10 +274,9 @@ impl Suite<'_> {
             }
 
             assert!(
-                Instant::now() < deadline,
+                retry.pause().await,
                 "waiting for {pointer} of {path}: {document}"
             );
-            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -8,9 +8,9 @@
 use std::io;
 
 use dujiang_iaas::kinds::{PoolMemberState, PoolStatus};
+use dujiang_service::retry::Retry;
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use crate::incus::{Incus, text};
 use crate::ovn::{Database, Error, POLL_INTERVAL, SYNC_TIMEOUT, increment_nb_cfg, rows};
@@ -107,15 +107,13 @@ async fn acknowledges_heartbeat(database: &mut Database, chassis: &Value) -> io:
     ];
     let counter = |result: &Value| result["rows"][0]["nb_cfg"].as_i64();
 
-    let deadline = Instant::now() + SYNC_TIMEOUT;
+    let mut retry = Retry::every(POLL_INTERVAL).within(SYNC_TIMEOUT);
     let mut results = database.transact(&queries).await?;
     let sent = counter(&results[0]);
     while counter(&results[1]) < sent {
-        if Instant::now() > deadline {
+        if !retry.pause().await {
             return Ok(false);
         }
-
-        sleep(POLL_INTERVAL).await;
         results = database.transact(&queries).await?;
     }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use dujiang_api::Registry;
 use dujiang_service::lock;
+use dujiang_service::retry::Retry;
 use dujiang_store::{Error, Listing, Result, Store, Txn};
 use dujiang_types::Revision;
 use dujiang_types::error::chain;
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::conflicts::CommitLog;
 use super::reader::Reader;
@@ -228,14 +229,11 @@ impl Cache {
             let Err(error) = self.apply_watch(observer).await;
             tracing::warn!(error = chain(&error), "store watch failed; relisting");
 
-            let failed_at = Instant::now();
-            loop {
-                sleep(RELIST_DELAY).await;
-                match self.0.store.list("").await {
-                    Ok(listing) => break self.apply_listing(&listing, observer),
-                    Err(error) if failed_at.elapsed() > STORE_OUTAGE_MAX => return error,
-                    Err(_) => {}
-                }
+            let retry = Retry::every(RELIST_DELAY).within(STORE_OUTAGE_MAX);
+            sleep(RELIST_DELAY).await;
+            match retry.run(|| self.0.store.list(""), |_| true).await {
+                Ok(listing) => self.apply_listing(&listing, observer),
+                Err(error) => return error,
             }
         }
     }

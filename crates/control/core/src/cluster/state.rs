@@ -324,11 +324,6 @@ impl Cluster {
         Timing::of(self.unguarded_snapshot().timing())
     }
 
-    /// Whether an upgrade of the platform is not finalized, so that hosts and servers may run the previous version.
-    pub fn is_platform_upgrading(&self) -> bool {
-        self.unguarded_snapshot().is_platform_upgrading()
-    }
-
     /// Fails with status 409 during an upgrade of the platform from a version that lacks `feature`.
     pub fn check_feature(&self, feature: Feature) -> ApiResult<()> {
         match &self.unguarded_snapshot().platform_version {

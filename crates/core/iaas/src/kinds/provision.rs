@@ -151,8 +151,8 @@ pub fn set_ready(
     now: Timestamp,
 ) {
     let since = conditions
-        .first()
-        .filter(|old| old.status == status)
+        .iter()
+        .find(|old| old.kind == READY && old.status == status)
         .map_or(now, |old| old.since);
     *conditions = vec![Condition {
         kind: READY.to_owned(),
