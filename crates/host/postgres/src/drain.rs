@@ -14,7 +14,8 @@
 use std::time::Duration;
 
 use dujiang_api::bindings::{DRAIN_SESSION_NAME, SIDECAR_SESSION_NAME};
-use tokio::time::{Instant, sleep, timeout};
+use dujiang_service::retry::Retry;
+use tokio::time::timeout;
 
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
@@ -52,7 +53,7 @@ impl Replica {
     }
 
     async fn wait_for_sidecars(&self, limit: Duration) -> Result<Option<Drained>, PostgresError> {
-        let deadline = Instant::now() + limit;
+        let mut poll = Retry::every(POLL).within(limit);
         let session = self.new_session().await?;
 
         // A sidecar looks for this name after it has connected, so each new session either sees it or is listed below.
@@ -72,14 +73,12 @@ impl Replica {
                 .prepared_rows("list the sidecars' sessions", &list)
                 .await?
                 .all()?;
-            if are_busy.is_empty() || Instant::now() >= deadline {
+            if are_busy.is_empty() || !poll.pause().await {
                 let is_busy = are_busy.contains(&Some(true));
                 return Ok((!is_busy).then_some(Drained {
                     _session: Some(session),
                 }));
             }
-
-            sleep(POLL).await;
         }
     }
 }

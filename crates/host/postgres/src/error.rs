@@ -131,6 +131,11 @@ impl PostgresError {
         }
     }
 
+    /// Whether a statement has given up waiting for a lock.
+    pub(crate) fn is_lock_timeout(&self) -> bool {
+        self.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE)
+    }
+
     /// The error with its causes, in one line.
     pub fn chain(&self) -> String {
         dujiang_types::error::chain(self)

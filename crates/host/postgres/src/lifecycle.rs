@@ -9,12 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use dujiang_api::unit::SyncSet;
 use dujiang_service::process::{ENV_RECORD, Priority, Process, Spec, children_of};
+use dujiang_service::retry::Retry;
 use dujiang_service::sandbox::Cgroup;
 use dujiang_service::{files, lock, proc};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::error::{PostgresError, file_error};
@@ -45,11 +46,10 @@ pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
 /// that this start has logged.
 const LOG_BYTES_MAX: u64 = 64 << 10;
 
-/// The pause before the next check of a condition, such as PostgreSQL's readiness, that gateways may be holding
-/// requests for. PostgreSQL signals no such condition, so the pause starts at a millisecond, and grows to [`POLL`] once
-/// the wait is long anyway.
-pub(crate) fn poll_pause(waiting_since: Instant) -> Duration {
-    (waiting_since.elapsed() / 50).clamp(Duration::from_millis(1), POLL)
+/// Polls a condition, such as PostgreSQL's readiness, that gateways may be holding requests for. PostgreSQL signals no
+/// such condition, so the pause starts at a millisecond, and grows to [`POLL`] once the wait is long anyway.
+pub(crate) fn urgent_poll(limit: Duration) -> Retry {
+    Retry::proportional(50, Duration::from_millis(1), POLL).within(limit)
 }
 
 impl Replica {
@@ -184,7 +184,7 @@ impl Replica {
 
     /// Kills every process of this data directory and waits until none is left.
     async fn kill_remaining(&self) -> Result<(), PostgresError> {
-        let deadline = Instant::now() + KILL_TIMEOUT;
+        let mut poll = Retry::every(POLL).within(KILL_TIMEOUT);
         loop {
             // A host with dozens of replicas has a thousand processes to examine.
             let data = self.pgdata();
@@ -199,13 +199,11 @@ impl Replica {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
 
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout(
                     "kill PostgreSQL, which is in uninterruptible sleep",
                 ));
             }
-
-            sleep(POLL).await;
         }
     }
 
@@ -292,16 +290,14 @@ impl Replica {
         *lock(&self.run) = Some(run.clone());
         *lock(&self.sealed) = SealCache::Unread;
 
-        // A refused connection would cost the starting server a fork and a TLS handshake.
-        let started = Instant::now();
-        while started.elapsed() < READY_WATCH && run.process.exited().is_none() && !self.is_ready()
-        {
-            sleep(poll_pause(started)).await;
-        }
+        // Each attempt to connect makes the starting server fork.
+        let mut retry = Retry::doubling(POLL, START_POLL_MAX).within(START_WATCH);
 
-        let deadline = started + START_WATCH;
-        let mut pause = POLL;
-        while Instant::now() < deadline {
+        // A refused connection would cost the starting server a fork and a TLS handshake.
+        let mut poll = urgent_poll(READY_WATCH);
+        while run.process.exited().is_none() && !self.is_ready() && poll.pause().await {}
+
+        loop {
             // If another program has the port, the connection may hang while PostgreSQL exits.
             let connected = tokio::select! {
                 biased;
@@ -318,12 +314,10 @@ impl Replica {
                 Err(error) if error.sqlstate().is_some() => tracing::debug!(%error, "starting"),
                 Err(_) => {}
             }
-            // Each attempt makes the starting server fork.
-            sleep(pause).await;
-            pause = (pause * 2).min(START_POLL_MAX);
+            if !retry.pause().await {
+                return Ok(());
+            }
         }
-
-        Ok(())
     }
 
     /// Whether PostgreSQL has marked itself as ready for connections in `postmaster.pid`, which `pg_ctl` also reads.

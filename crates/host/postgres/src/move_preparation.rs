@@ -14,8 +14,9 @@
 use std::time::Duration;
 
 use dujiang_service::lock;
+use dujiang_service::retry::Retry;
 use dujiang_types::units_file::WARMED_UP;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::catalog::is_schema_intact;
 use crate::error::PostgresError;
@@ -62,17 +63,13 @@ impl Replica {
     /// Waits for up to ten seconds until a standby has replayed nearly all the WAL that it has received.
     pub async fn catch_up_replay(&self) -> Result<(), PostgresError> {
         let session = self.session().await?;
-        let deadline = Instant::now() + CATCH_UP_MAX;
-        while Instant::now() < deadline
-            && session
-                .row::<Option<bool>>("read the replay lag", IS_LAGGING)
-                .await?
-                == Some(true)
-        {
-            sleep(POLL).await;
+        let mut poll = Retry::every(POLL).within(CATCH_UP_MAX);
+        loop {
+            let is_lagging: Option<bool> = session.row("read the replay lag", IS_LAGGING).await?;
+            if is_lagging != Some(true) || !poll.pause().await {
+                return Ok(());
+            }
         }
-
-        Ok(())
     }
 
     /// Opens in advance the session to the next primary that [`Self::follow`] will need. The session stays open while
@@ -124,7 +121,7 @@ impl Replica {
     ) -> Result<(), PostgresError> {
         session.rows("reload the configuration", RELOAD).await?;
 
-        let deadline = Instant::now() + WARM_UP_MAX;
+        let mut poll = Retry::every(POLL).within(WARM_UP_MAX);
         let warm = format!(
             "SELECT pid FROM {} AND query = {}",
             self.application_sessions(),
@@ -136,10 +133,9 @@ impl Replica {
             .len()
             < instances
         {
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout("warm up the application's sessions"));
             }
-            sleep(POLL).await;
         }
 
         Ok(())

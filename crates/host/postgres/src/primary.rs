@@ -17,12 +17,12 @@ use std::time::Duration;
 use dujiang_api::unit::SyncSet;
 use dujiang_types::Epoch;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};
 use crate::config::sync_names;
 use crate::error::{PostgresError, file_error};
-use crate::lifecycle::poll_pause;
+use crate::lifecycle::urgent_poll;
 use crate::observe::standbys;
 use crate::replica::{RELOAD, Replica};
 use crate::sql::{Session, WRITE_PROBE, literal};
@@ -108,13 +108,11 @@ impl Replica {
             .await?;
 
         // Includes replay of the remaining WAL, and ends before the controller's deadline.
-        let started = Instant::now();
-        let deadline = started + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
+        let mut poll = urgent_poll(Duration::from_millis(self.timing().promote_ms_max * 2 / 3));
         while session.is_in_recovery().await? {
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout("promote"));
             }
-            sleep(poll_pause(started)).await;
         }
 
         let sql = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
@@ -197,15 +195,12 @@ impl Replica {
         self.files.write(&self.settings, state)?;
         session.rows("reload the configuration", RELOAD).await?;
 
-        let started = Instant::now();
-        while !has_set(session, state.sync_set.as_ref()).await? {
-            if started.elapsed() >= SETTLE_TIMEOUT {
-                return Err(PostgresError::Timeout("apply the sync set"));
-            }
-            sleep(poll_pause(started)).await;
-        }
-
-        Ok(())
+        let is_applied = urgent_poll(SETTLE_TIMEOUT)
+            .until(|| has_set(session, state.sync_set.as_ref()))
+            .await?;
+        is_applied
+            .then_some(())
+            .ok_or(PostgresError::Timeout("apply the sync set"))
     }
 
     /// Waits until every WAL sender has applied the sync set, as shown by its `sync_priority`. Each sender
@@ -236,6 +231,7 @@ impl Replica {
         }
 
         let started = Instant::now();
+        let mut poll = urgent_poll(SETTLE_TIMEOUT);
         let has_quorum =
             set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
         loop {
@@ -254,12 +250,6 @@ impl Replica {
                 return Ok(());
             }
 
-            if started.elapsed() > SETTLE_TIMEOUT {
-                return Err(PostgresError::Timeout(
-                    "apply the sync set to every WAL sender",
-                ));
-            }
-
             if started.elapsed() > SENDER_RELOAD_TIMEOUT {
                 for pid in outdated {
                     session
@@ -271,7 +261,11 @@ impl Replica {
                 }
             }
 
-            sleep(poll_pause(started)).await;
+            if !poll.pause().await {
+                return Err(PostgresError::Timeout(
+                    "apply the sync set to every WAL sender",
+                ));
+            }
         }
     }
 
@@ -285,8 +279,7 @@ impl Replica {
             .await?;
 
         let end = session.flush_lsn().await?;
-        let started = Instant::now();
-        let deadline = started + CONFIRM_TIMEOUT;
+        let mut poll = urgent_poll(CONFIRM_TIMEOUT);
 
         loop {
             let standbys = standbys(session).await?;
@@ -299,13 +292,11 @@ impl Replica {
                 return Ok(());
             }
 
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout(
                     "confirm the sync set: its members have not flushed a later commit",
                 ));
             }
-
-            sleep(poll_pause(started)).await;
         }
     }
 

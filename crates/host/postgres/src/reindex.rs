@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use dujiang_database::report::ReindexOutcome;
+use dujiang_service::retry::Retry;
 use serde::Deserialize;
-use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use crate::dependencies::{WITH_COLLATIONS, record_mismatches};
@@ -119,21 +119,11 @@ impl Replica {
 /// the superuser's session.
 async fn rebuild(session: &Session, index: &str) -> Result<(), PostgresError> {
     let sql = format!("REINDEX INDEX {index}");
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let result = session
-            .execute_within(SCAN_TIMEOUT, "rebuild an index", &sql)
-            .await;
-        let is_locked = result
-            .as_ref()
-            .is_err_and(|error| error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE));
-        if !is_locked || attempts == LOCK_ATTEMPTS {
-            return result;
-        }
-
-        sleep(LOCK_RETRY).await;
-    }
+    let attempt = || session.execute_within(SCAN_TIMEOUT, "rebuild an index", &sql);
+    Retry::every(LOCK_RETRY)
+        .attempts(LOCK_ATTEMPTS)
+        .run(attempt, PostgresError::is_lock_timeout)
+        .await
 }
 
 /// Whether a `REINDEX` failed because the index has been dropped. The error code alone is not enough, because an index

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use dujiang_api::unit::migration::Migration;
 use dujiang_database::schema::{Definitions, SchemaObjects, SchemaState, checksum};
+use dujiang_service::retry::Retry;
 use serde::Deserialize;
-use tokio::time::sleep;
-use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
@@ -148,18 +147,15 @@ impl Replica {
             ));
         }
 
-        for _ in 0..LOCK_ATTEMPTS {
-            match self.try_migrate(migration, lock_timeout_ms).await {
-                Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-                    sleep(LOCK_RETRY).await;
-                }
-                result => return result,
-            }
+        let attempt = || self.try_migrate(migration, lock_timeout_ms);
+        let retry = Retry::every(LOCK_RETRY).attempts(LOCK_ATTEMPTS);
+        match retry.run(attempt, PostgresError::is_lock_timeout).await {
+            Err(error) if error.is_lock_timeout() => Err(PostgresError::State(format!(
+                "migration {} waited {lock_timeout_ms} ms for a lock {LOCK_ATTEMPTS} times; `dujiang db sessions {}` shows what holds it",
+                migration.version, self.settings.unit
+            ))),
+            result => result,
         }
-        Err(PostgresError::State(format!(
-            "migration {} waited {lock_timeout_ms} ms for a lock {LOCK_ATTEMPTS} times; `dujiang db sessions {}` shows what holds it",
-            migration.version, self.settings.unit
-        )))
     }
 
     async fn try_migrate(

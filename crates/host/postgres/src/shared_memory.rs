@@ -9,11 +9,11 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, io};
 
 use dujiang_service::files;
+use dujiang_service::retry::Retry;
 
 use crate::installation::Installation;
 
@@ -136,9 +136,9 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
     installation.set_user(&mut command);
 
     let mut server = command.spawn()?;
-    let deadline = Instant::now() + EXIT_TIMEOUT;
+    let mut poll = Retry::every(EXIT_POLL).within(EXIT_TIMEOUT);
     while server.try_wait()?.is_none() {
-        if Instant::now() >= deadline {
+        if !poll.pause_blocking() {
             server.kill()?;
             server.wait()?;
             return Err(io::Error::new(
@@ -146,7 +146,6 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
                 "the cleanup server did not exit",
             ));
         }
-        sleep(EXIT_POLL);
     }
 
     Ok(())

@@ -5,13 +5,14 @@ use std::time::Duration;
 use dujiang_api::unit::Unit;
 use dujiang_database::fence::FenceState;
 use dujiang_service::lock;
+use dujiang_service::retry::Retry;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::ids::multirange;
 use dujiang_types::validation::join;
 use dujiang_types::{SlotRange, tolerant};
 use dujiang_unit::controller::mismatch;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::error::PostgresError;
 use crate::feed::lineage as feeds;
@@ -273,7 +274,7 @@ impl Replica {
 
     /// Proves that the closed fence is replicated, and ends every session that could write. Fails if the fence is open.
     pub(crate) async fn end_sessions(&self, session: &Session) -> Result<(), PostgresError> {
-        let deadline = Instant::now() + TERMINATION_TIMEOUT;
+        let mut poll = Retry::every(POLL).within(TERMINATION_TIMEOUT);
         if !session
             .exists(
                 "read the fence's slots",
@@ -300,12 +301,11 @@ impl Replica {
             .await?
             .is_empty()
         {
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout(
                     "terminate the application's sessions",
                 ));
             }
-            sleep(POLL).await;
         }
 
         Ok(())

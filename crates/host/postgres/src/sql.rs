@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
+use dujiang_service::retry::Retry;
 use dujiang_types::Lsn;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
@@ -241,16 +242,32 @@ impl Session {
         statement: &str,
     ) -> Result<bool, PostgresError> {
         let sql = format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statement}");
-        for _ in 0..LOCK_ATTEMPTS {
-            match self.rows_within(limit, operation, &sql).await {
-                Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-                    sleep(LOCK_RETRY).await;
-                }
-                result => return result.map(|_| true),
+        let attempt = || self.rows_within(limit, operation, &sql);
+        let retry = Retry::every(LOCK_RETRY).attempts(LOCK_ATTEMPTS);
+        match retry.run(attempt, PostgresError::is_lock_timeout).await {
+            Err(error) if error.is_lock_timeout() => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
+    /// Repeats `sql` until it succeeds without a row, within the default time limit of a statement.
+    pub(crate) async fn repeat_until_empty(
+        &self,
+        pause: Duration,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<(), PostgresError> {
+        let mut retry = Retry::every(pause).within(STATEMENT_TIMEOUT);
+        loop {
+            let error = match self.rows(operation, sql).await {
+                Ok(rows) if rows.is_empty() => return Ok(()),
+                Ok(_) => PostgresError::Timeout(operation),
+                Err(error) => error,
+            };
+            if !retry.pause().await {
+                return Err(error);
             }
         }
-
-        Ok(false)
     }
 
     /// Runs short statements in the open transaction or a new one, commits, and proves that the sync set has the commit.

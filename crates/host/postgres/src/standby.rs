@@ -11,13 +11,12 @@ use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
 use crate::exchange;
-use crate::lifecycle::poll_pause;
+use crate::lifecycle::urgent_poll;
 use crate::partial_segments::timeline_starts;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
@@ -385,8 +384,7 @@ impl Replica {
         let session = self.session().await?;
         session.rows("reload the configuration", RELOAD).await?;
 
-        let started = Instant::now();
-        let deadline = started + DETACH_TIMEOUT;
+        let mut poll = urgent_poll(DETACH_TIMEOUT);
         let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         loop {
             let rows = session
@@ -398,11 +396,9 @@ impl Replica {
 
             // Signalled directly, because the startup process may be busy with replay.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-            if Instant::now() >= deadline {
+            if !poll.pause().await {
                 return Err(PostgresError::Timeout("stop the WAL receiver"));
             }
-
-            sleep(poll_pause(started)).await;
         }
     }
 }

@@ -11,6 +11,7 @@ use dujiang_api::unit::SyncSet;
 use dujiang_api::unit::readiness::PromotionStats;
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::files;
+use dujiang_service::retry::Retry;
 use dujiang_types::Epoch;
 use dujiang_unit::agent::Process;
 use tokio::time::{Instant, sleep};
@@ -114,22 +115,22 @@ pub(crate) async fn remove_copy(settings: Settings) -> Result<(), PostgresError>
     // Opening the replica kills orphaned tools and servers.
     Replica::open(settings).await?.stop_now().await?;
 
-    let deadline = Instant::now() + REMOVE_TIMEOUT;
-    loop {
+    let remove = || {
         let path = dir.clone();
         let installation = installation.clone();
         let removed = tokio::task::spawn_blocking(move || {
             shared_memory::release_all(&installation, &path);
             files::remove_dir(&path)
         });
-        let removed = removed.await;
+        async { removed.await.map_err(io::Error::other).flatten() }
+    };
 
-        // A tool that was just killed may have made one more file.
-        match removed.map_err(io::Error::other).flatten() {
-            Err(_) if Instant::now() < deadline => sleep(POLL).await,
-            result => return result.map_err(file_error("remove the copy in", &dir)),
-        }
-    }
+    // A tool that was just killed may have made one more file.
+    let retry = Retry::every(POLL).within(REMOVE_TIMEOUT);
+    retry
+        .run(remove, |_| true)
+        .await
+        .map_err(file_error("remove the copy in", &dir))
 }
 
 impl Replica {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tokio::time::Instant;
-use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;
 use crate::schema::IS_APPLICATION_SCHEMA;
@@ -147,7 +146,7 @@ pub(crate) async fn add_triggers(session: &Session) -> Result<(), PostgresError>
         );
         match session.rows("add a trigger", &create).await {
             Ok(_) => {}
-            Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            Err(error) if error.is_lock_timeout() => {
                 let holds_lock = format!(
                     "pid IN (SELECT pid FROM pg_locks WHERE relation = {oid} AND granted AND mode NOT IN ('AccessShareLock', 'RowShareLock'))"
                 );

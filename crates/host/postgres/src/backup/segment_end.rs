@@ -10,10 +10,11 @@
 
 use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use dujiang_types::Position;
 use jiff::Timestamp;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::error::PostgresError;
 use crate::primary::CHECKPOINT_TIMEOUT;
@@ -108,21 +109,21 @@ async fn await_acknowledgment(
     session: &Session,
     segment_end: u64,
 ) -> Result<Positions, PostgresError> {
-    let mut deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
+    let new_poll = || Retry::every(POLL_INTERVAL).within(ACKNOWLEDGMENT_TIMEOUT);
+    let mut poll = new_poll();
     let mut positions = Positions::read(session).await?;
     let awaited = positions.flushed;
 
     while positions.acknowledged < Some(awaited) && positions.flushed < segment_end {
-        if Instant::now() >= deadline {
+        if !poll.pause().await {
             positions.acknowledged = None;
             break;
         }
 
-        sleep(POLL_INTERVAL).await;
         let previous = positions.acknowledged;
         positions = Positions::read(session).await?;
         if positions.acknowledged > previous {
-            deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
+            poll = new_poll();
         }
     }
 

@@ -8,9 +8,10 @@ use dujiang_api::postgres::parameters::PGAUDIT_LOG;
 use dujiang_api::unit::SyncSet;
 use dujiang_api::unit::migration::Migration;
 use dujiang_database::command::WritableCopy;
+use dujiang_service::retry::Retry;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::{AppId, Epoch, SlotRange};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::copies::{CopyServer, list_copies};
 use crate::error::PostgresError;
@@ -131,14 +132,13 @@ impl CopyServer {
     pub(super) async fn start_standalone(&self) -> Result<Session, PostgresError> {
         self.replica.start_standalone(no_standbys()).await?;
 
-        let deadline = Instant::now() + START_TIMEOUT;
+        let mut retry = Retry::every(START_POLL).within(START_TIMEOUT);
         loop {
             self.replica.extend_copy_lease().await?;
-            match self.replica.new_session().await {
-                Err(_) if Instant::now() < deadline => {}
-                result => return result,
+            let session = self.replica.new_session().await;
+            if session.is_ok() || !retry.pause().await {
+                return session;
             }
-            sleep(START_POLL).await;
         }
     }
 

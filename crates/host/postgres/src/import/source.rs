@@ -6,7 +6,7 @@ use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_service::files;
 use dujiang_types::error::chain;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tokio_postgres::Config;
 
 use super::Import;
@@ -17,7 +17,7 @@ use crate::logical::publisher::unpublish;
 use crate::logical::stream::SETUP_TIMEOUT;
 use crate::logical::subscriber::PASSWORD_FILE;
 use crate::replica::Replica;
-use crate::sql::{STATEMENT_TIMEOUT, Session, identifier, literal};
+use crate::sql::{Session, identifier, literal};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
@@ -73,7 +73,9 @@ pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError
     let remaining = format!(
         "SELECT pid FROM (SELECT pid FROM pg_locks UNION SELECT pid FROM pg_stat_activity) AS sessions WHERE pid = ANY (ARRAY{pids:?}::int[])"
     );
-    repeat_until_empty(remote, operation, &remaining).await?;
+    remote
+        .repeat_until_empty(POLL, operation, &remaining)
+        .await?;
 
     let prepared = "SELECT FROM pg_prepared_xacts WHERE database = current_database()";
     if remote
@@ -96,24 +98,9 @@ pub(super) async fn drop_source_slot(remote: &Session, id: &str) -> Result<(), P
          SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
          FROM pg_replication_slots WHERE database = current_database() AND slot_name = {id}"
     );
-    repeat_until_empty(remote, "drop the source's replication slot", &sql).await
-}
-
-async fn repeat_until_empty(
-    session: &Session,
-    operation: &'static str,
-    sql: &str,
-) -> Result<(), PostgresError> {
-    let deadline = Instant::now() + STATEMENT_TIMEOUT;
-    loop {
-        match session.rows(operation, sql).await {
-            Ok(rows) if rows.is_empty() => return Ok(()),
-            result if Instant::now() >= deadline => {
-                return result.and(Err(PostgresError::Timeout(operation)));
-            }
-            _ => sleep(POLL).await,
-        }
-    }
+    remote
+        .repeat_until_empty(POLL, "drop the source's replication slot", &sql)
+        .await
 }
 
 fn source_password(

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use dujiang_service::retry::Retry;
 
 use crate::error::PostgresError;
 use crate::logical::stream::SETUP_TIMEOUT;
@@ -47,17 +47,16 @@ pub(super) async fn wait_for_open_transactions(remote: &Session) -> Result<(), P
         literal(&open.concat())
     );
 
-    let deadline = Instant::now() + SETUP_TIMEOUT;
+    let mut poll = Retry::every(POLL).within(SETUP_TIMEOUT);
     loop {
         let pids: Vec<i32> = remote.column(operation, &remaining).await?;
         let Some(pid) = pids.first() else {
             return Ok(());
         };
-        if Instant::now() >= deadline {
+        if !poll.pause().await {
             return Err(PostgresError::State(format!(
                 "process {pid} on the source has a transaction that is older than the import; end the transaction, and run the import again"
             )));
         }
-        sleep(POLL).await;
     }
 }

@@ -1,7 +1,6 @@
 //! The publishing end: checks that everything can be replicated, publishes it, and forbids schema changes meanwhile.
 
 use dujiang_types::validation::join;
-use tokio::time::{Instant, sleep};
 
 use super::LogicalReplication;
 use super::preflight::{
@@ -12,7 +11,7 @@ use crate::error::PostgresError;
 use crate::feed::lineage as feeds;
 use crate::lifecycle::POLL;
 use crate::logged_tables::{list_unlogged, make_logged};
-use crate::sql::{STATEMENT_TIMEOUT, Session};
+use crate::sql::Session;
 
 const DROP_PUBLICATION: &str =
     "DROP EVENT TRIGGER IF EXISTS dujiang_reject_ddl; DROP EVENT TRIGGER IF EXISTS dujiang_reject_drop;
@@ -27,20 +26,13 @@ const LOGICAL_SLOTS: &str = "FROM pg_replication_slots WHERE slot_type = 'logica
 
 /// Disconnects the subscriber, and releases the WAL that is retained for it.
 pub(crate) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
-    let deadline = Instant::now() + STATEMENT_TIMEOUT;
     let drop = format!(
         "SELECT pg_terminate_backend(active_pid) {LOGICAL_SLOTS} AND active;
          SELECT pg_drop_replication_slot(slot_name) {LOGICAL_SLOTS} AND NOT active"
     );
-    loop {
-        match session.rows("drop the replication slot", &drop).await {
-            Ok(rows) if rows.is_empty() => return Ok(()),
-            result if Instant::now() >= deadline => {
-                return result.and(Err(PostgresError::Timeout("drop the replication slot")));
-            }
-            _ => sleep(POLL).await,
-        }
-    }
+    session
+        .repeat_until_empty(POLL, "drop the replication slot", &drop)
+        .await
 }
 
 /// Drops the publication of a logical replication from the source database, together with the event triggers that

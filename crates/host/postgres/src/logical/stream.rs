@@ -5,9 +5,10 @@ use std::time::Duration;
 use dujiang_database::command::Publisher;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_pki::postgres::Tls;
+use dujiang_service::retry::Retry;
 use jiff::Timestamp;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::LogicalReplication;
 use crate::error::PostgresError;
@@ -25,6 +26,7 @@ pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// waits for them.
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(200);
+const POLL_DIVISOR: u32 = 16;
 /// The number of errors after which a subscription counts as failed. A single error does not end the replication,
 /// because its worker restarts.
 const ERRORS_MAX: u32 = 20;
@@ -187,14 +189,13 @@ impl LogicalReplication<'_> {
 
     /// Fails if the subscription is missing, keeps failing, or stays disconnected.
     pub(crate) async fn check_subscription(self, session: &Session) -> Result<(), PostgresError> {
-        let deadline = Instant::now() + RECONNECT_TIMEOUT;
-        loop {
-            match subscription_state(session).await? {
-                Some(state) if state.is_working() => return Ok(()),
-                Some(ReplicationState::Disconnected) if Instant::now() < deadline => {
-                    sleep(POLL_MAX).await;
-                }
-                _ => break,
+        let mut poll = Retry::every(POLL_MAX).within(RECONNECT_TIMEOUT);
+        while let Some(state) = subscription_state(session).await? {
+            if state.is_working() {
+                return Ok(());
+            }
+            if state != ReplicationState::Disconnected || !poll.pause().await {
+                break;
             }
         }
 
@@ -211,12 +212,12 @@ impl LogicalReplication<'_> {
         query: &str,
     ) -> Result<(), PostgresError> {
         let started = Instant::now();
+        let mut poll = Retry::proportional(POLL_DIVISOR, POLL_MIN, POLL_MAX);
         while !session.exists("watch the replication", query).await? {
-            let pause = (started.elapsed() / 16).clamp(POLL_MIN, POLL_MAX);
-            if pause == POLL_MAX {
+            if started.elapsed() >= POLL_MAX * POLL_DIVISOR {
                 self.check_subscription(session).await?;
             }
-            sleep(pause).await;
+            poll.pause().await;
         }
 
         Ok(())

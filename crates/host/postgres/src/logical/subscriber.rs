@@ -8,10 +8,10 @@ use std::time::Duration;
 use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
+use dujiang_service::retry::Retry;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::{SlotRange, tolerant};
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
 
 use super::LogicalReplication;
 use super::comparison::refresh_and_compare;
@@ -287,7 +287,7 @@ impl LogicalReplication<'_> {
     /// The state of the initial copy, as soon as it is complete or after 15 seconds. Fails if replication has stopped.
     pub async fn copy_progress(self) -> Result<CopyProgress, PostgresError> {
         let session = self.replica.new_session().await?;
-        let deadline = Instant::now() + PROGRESS_WAIT;
+        let mut poll = Retry::every(PROGRESS_POLL).within(PROGRESS_WAIT);
         let sql = "SELECT count(*) FILTER (WHERE srsubstate = 'r') AS ready, count(*) AS tables FROM pg_subscription_rel";
 
         loop {
@@ -300,11 +300,9 @@ impl LogicalReplication<'_> {
                 let local = self.replica.maintenance_session().await?;
                 Box::pin(unvalidated_checks::add(&remote, &local)).await?;
             }
-            if ready == tables || Instant::now() >= deadline {
+            if ready == tables || !poll.pause().await {
                 return Ok(CopyProgress { ready, tables });
             }
-
-            sleep(PROGRESS_POLL).await;
         }
     }
 
