@@ -66,11 +66,12 @@ pub enum PostgresError {
         source: tokio_postgres::Error,
     },
     /// A query has succeeded, but its result is not what the agent expects.
-    #[error("cannot {operation}: {problem}")]
+    #[error("cannot {operation}")]
     Row {
         /// What the query was meant to do. The text follows "cannot" in the error message.
         operation: &'static str,
-        problem: RowError,
+        #[source]
+        source: RowError,
     },
     /// The named operation timed out.
     #[error("timed out trying to {0}")]

@@ -80,13 +80,13 @@ impl Rows {
     ) -> Result<T, PostgresError> {
         cells(row)
             .and_then(|cells| read(Row(&cells)))
-            .map_err(|problem| self.error(problem))
+            .map_err(|source| self.error(source))
     }
 
-    fn error(&self, problem: RowError) -> PostgresError {
+    fn error(&self, source: RowError) -> PostgresError {
         PostgresError::Row {
             operation: self.operation,
-            problem,
+            source,
         }
     }
 }
