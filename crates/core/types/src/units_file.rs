@@ -32,6 +32,9 @@ pub struct UnitsFile {
     /// Whether the agent knows that no upgrade of the platform awaits its finalization.
     #[serde(default)]
     pub is_version_final: bool,
+    /// Whether the platform's settings have `production: true`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_production: bool,
     /// The units that have a replica on this host, each with the details for connecting to that replica.
     pub units: Vec<LocalUnit>,
     /// The units of the host's applications that have no replica on this host, and are reached through the gateway.

@@ -149,6 +149,7 @@ struct Inner {
 struct Table {
     mesh: String,
     is_version_final: bool,
+    is_production: bool,
     units: BTreeMap<UnitId, Arc<Unit>>,
     /// Units of the application without a replica here, each with one of its slots.
     remote_units: BTreeMap<UnitId, Slot>,
@@ -290,6 +291,11 @@ impl Units {
         self.table().is_version_final
     }
 
+    /// Whether the platform's settings have `production: true`.
+    pub fn is_production(&self) -> bool {
+        self.table().is_production
+    }
+
     pub(crate) fn verifier(&self) -> Option<Arc<Verifier>> {
         self.table().verifier.clone()
     }
@@ -351,6 +357,7 @@ impl Table {
         Self {
             mesh: file.mesh,
             is_version_final: file.is_version_final,
+            is_production: file.is_production,
             verifier,
             units: units.collect(),
             remote_units: remote_units.collect(),

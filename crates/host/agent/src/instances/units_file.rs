@@ -62,6 +62,7 @@ pub(crate) fn build(
         mesh,
         files_port: FILES_PORT,
         is_version_final: resources.platform.is_version_final,
+        is_production: resources.platform.is_production,
         units,
         remote_units,
         issuers,
