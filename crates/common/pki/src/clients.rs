@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::acceptor::Peer;
 use crate::allowed_peers::AllowedPeers;
 use crate::error::Error;
 use crate::identity::Identity;
+use crate::peer::Peer;
 use crate::spiffe::Role;
 
 /// Performs the client's side of the TLS handshake on outgoing connections.

@@ -11,12 +11,12 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::acceptor::Peer;
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
 use crate::crypto::{Fingerprint, VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
+use crate::peer::Peer;
 use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
 /// Checks self-signed host certificates against the pinned host keys, because no CA vouches for a host key.

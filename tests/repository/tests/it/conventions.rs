@@ -157,7 +157,8 @@ fn documentation_links_and_paths_exist() {
         let links = links.filter(|link| {
             !link.contains(':') && !root().join(&file).with_file_name(link).exists()
         });
-        let paths = text.split('`').filter(|span| {
+        let spans = text.split('`').filter_map(|span| span.split('#').next());
+        let paths = spans.filter(|span| {
             ["crates/", "apps/", "docs/", "scripts/"]
                 .iter()
                 .any(|dir| span.starts_with(dir))
