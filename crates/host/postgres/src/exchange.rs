@@ -20,10 +20,10 @@ use dujiang_types::Epoch;
 use dujiang_types::shadow::principal_id;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
+use crate::configuration::settings::Settings;
+use crate::configuration::state::{self, State, StateFile};
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::settings::Settings;
-use crate::state::{self, State, StateFile};
 
 /// The exchange, in which a major upgrade swaps the databases of a unit and its shadow, that the replica in `dir` has
 /// not applied yet; `None` if there is none. A replica whose state file is unreadable is treated as having seen no

@@ -18,14 +18,14 @@ use dujiang_service::process::Process;
 use dujiang_types::{Epoch, Position};
 use dujiang_unit::Timing;
 
-use crate::config::ConfigFiles;
+use crate::configuration::config::ConfigFiles;
+use crate::configuration::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
+use crate::configuration::state::{self, State, StateFile, Upstream};
 use crate::error::{PostgresError, file_error};
 use crate::guard::client::Client;
 use crate::monitor::Monitor;
-use crate::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
 use crate::space::SpaceStatus;
 use crate::sql::{Endpoint, Session};
-use crate::state::{self, State, StateFile, Upstream};
 
 pub(crate) const RELOAD: &str = "SELECT pg_reload_conf()";
 

@@ -25,16 +25,16 @@ use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::Repository;
-use crate::bootstrap::{NO_TIMEOUT, STOP_TIMEOUT};
-use crate::config::{REWINDING, conninfo, slot_name};
+use crate::configuration::config::{REWINDING, conninfo, slot_name};
+use crate::configuration::state::{State, Upstream};
 use crate::error::{PostgresError, file_error};
-use crate::partial_segments::CHECK_TIMEOUT;
-use crate::primary::CHECKPOINT_TIMEOUT;
-use crate::repair::Sample;
 use crate::replica::Replica;
+use crate::replication::bootstrap::{NO_TIMEOUT, STOP_TIMEOUT};
+use crate::replication::partial_segments::CHECK_TIMEOUT;
+use crate::replication::primary::CHECKPOINT_TIMEOUT;
+use crate::replication::repair::Sample;
+use crate::replication::standby::upstream_history;
 use crate::sql::{STATEMENT_TIMEOUT, Session, literal};
-use crate::standby::upstream_history;
-use crate::state::{State, Upstream};
 use crate::wal::{self, History, SEGMENT_BYTES};
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(100);

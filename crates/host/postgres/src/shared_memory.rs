@@ -15,7 +15,7 @@ use std::{fs, io};
 use dujiang_service::files;
 use dujiang_service::retry::Retry;
 
-use crate::installation::Installation;
+use crate::programs::installation::Installation;
 
 const LOCK_FILE: &str = "postmaster.pid";
 /// The zero-based number of the line in `postmaster.pid` that holds the key and ID of the server's shared memory

@@ -16,12 +16,12 @@ use dujiang_types::Epoch;
 use dujiang_unit::agent::Process;
 use tokio::time::{Instant, sleep};
 
+use crate::configuration::settings::{ListenMode, Settings, Tuning};
+use crate::configuration::state::Upstream;
 use crate::error::{PostgresError, file_error};
-use crate::lifecycle::POLL;
 use crate::replica::Replica;
-use crate::settings::{ListenMode, Settings, Tuning};
+use crate::server::lifecycle::POLL;
 use crate::shared_memory;
-use crate::state::Upstream;
 
 /// The rate limit for copying a standby for a test promotion, which leaves the standby's disk free for synchronous
 /// replication.

@@ -8,11 +8,11 @@ use std::path::Path;
 use dujiang_database::lineage::BackupSource;
 use dujiang_types::ids::multirange;
 
+use crate::configuration::settings::ROLE_DBA;
 use crate::error::PostgresError;
 use crate::feed::lineage as feeds;
 use crate::logical::stream::NAME as TRANSFER;
 use crate::replica::Replica;
-use crate::settings::ROLE_DBA;
 use crate::sql::{identifier, literal};
 
 /// SQL that starts each session on restored data. It fixes the search path, because the application owns the schema

@@ -18,11 +18,11 @@ use dujiang_service::ports::Reservation;
 use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
+use crate::configuration::settings::{Settings, Tuning};
+use crate::configuration::state::{self, State};
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
 use crate::rows::UnixMicros;
-use crate::settings::{Settings, Tuning};
-use crate::state::{self, State};
 use crate::{shared_memory, test_promotion};
 
 const RECORD: &str = "copy.json";

@@ -11,9 +11,9 @@ use uuid::Uuid;
 
 use super::copies::{CopyServer, UNMASKED, copies_dir, copy_settings, delete_copy};
 use super::writable::RENEWAL_INTERVAL;
+use crate::configuration::settings::Settings;
 use crate::error::PostgresError;
 use crate::masking::MaskedTransfer;
-use crate::settings::Settings;
 
 /// Held for reading while this process uses an unmasked database.
 static IN_USE: RwLock<()> = RwLock::const_new(());

@@ -23,10 +23,10 @@ use tokio::time::timeout as timeout_after;
 
 use super::info::Stanza;
 use super::stanzas::{SeriesPart, SeriesParts, parse_stanza_name, stanza_name};
+use crate::configuration::settings::ROLE_REPLICATION;
 use crate::error::{PostgresError, file_error};
-use crate::installation::Invocation;
+use crate::programs::installation::Invocation;
 use crate::replica::Replica;
-use crate::settings::ROLE_REPLICATION;
 use crate::wal::History;
 
 /// The environment variable that overrides the path of pgBackRest. PostgreSQL 17 and later need a newer pgBackRest than

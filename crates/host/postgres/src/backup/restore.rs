@@ -32,7 +32,7 @@ use super::pgbackrest::{
     ENV_PROGRAM, Environment, LONG_TIMEOUT, Repository, display, pgbackrest_program,
 };
 use crate::error::{PostgresError, file_error};
-use crate::installation::Invocation;
+use crate::programs::installation::Invocation;
 use crate::replica::Replica;
 use crate::wal::{self, SEGMENT_BYTES};
 

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::error::PostgresError;
-use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::replication::primary::CHECKPOINT_TIMEOUT;
 use crate::rows::UnixMicros;
 use crate::sql::{Session, WRITE_PROBE};
 use crate::wal::{self, SEGMENT_BYTES};

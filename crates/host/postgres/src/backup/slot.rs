@@ -3,8 +3,8 @@
 use dujiang_types::Lsn;
 
 use crate::error::PostgresError;
-use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::Replica;
+use crate::replication::primary::CHECKPOINT_TIMEOUT;
 use crate::sql::Session;
 use crate::wal::SEGMENT_BYTES;
 

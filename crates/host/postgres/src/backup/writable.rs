@@ -14,11 +14,11 @@ use dujiang_types::{AppId, Epoch, SlotRange};
 use tokio::time::sleep;
 
 use super::copies::{CopyServer, list_copies};
+use crate::configuration::extension_policy::{self, with_allowed_extensions};
+use crate::configuration::settings::Settings;
+use crate::database::extensions::update_installer;
 use crate::error::PostgresError;
-use crate::extension_policy::{self, with_allowed_extensions};
-use crate::extensions::update_installer;
 use crate::logical::LogicalReplication;
-use crate::settings::Settings;
 use crate::sql::{Session, literal};
 
 /// The most shared buffers of a writable copy, which shares the host's memory with the replica.

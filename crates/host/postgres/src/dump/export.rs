@@ -13,14 +13,14 @@ use super::input::CHUNK_BYTES;
 use super::load::is_outbox_object_sql;
 use super::reader::{DumpError, DumpReader, END_OF_DATA, EXPORT_HEADER, TRAILER, is_copy};
 use super::statements::StatementFilter;
-use crate::config::conninfo;
+use crate::configuration::config::conninfo;
+use crate::configuration::settings::ROLE_MAINTENANCE;
+use crate::configuration::state::Upstream;
+use crate::database::options::declared_roles_sql;
 use crate::error::{PostgresError, file_error};
-use crate::installation::Invocation;
 use crate::logical::stream::SCAN_TIMEOUT;
-use crate::options::declared_roles_sql;
-use crate::settings::ROLE_MAINTENANCE;
+use crate::programs::installation::Invocation;
 use crate::sql::Session;
-use crate::state::Upstream;
 
 /// The arguments of `pg_dump` for an export. Owners and privileges are included, because an import keeps them for the
 /// application's declared roles.

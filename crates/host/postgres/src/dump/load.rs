@@ -15,11 +15,11 @@ use super::public_grants::PublicGrants;
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::row_security::restrict_application;
 use super::statements::{StatementFilter, new_owner};
+use crate::configuration::settings::ROLE_MAINTENANCE;
+use crate::database::options::extensions_sql;
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::PostgresError;
 use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, relations_sql, tables};
-use crate::options::extensions_sql;
-use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, WRITE_PROBE, identifier, literal};
 
 /// SQL that takes the advisory lock which a dump's load holds until its transaction ends.

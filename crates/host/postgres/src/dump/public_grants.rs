@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use dujiang_types::validation::join;
 use serde::Deserialize;
 
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::PostgresError;
-use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::Session;
 
 /// The kinds of objects on which the platform restricts `PUBLIC`.

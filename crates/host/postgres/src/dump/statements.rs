@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use dujiang_types::validation::join;
 
 use super::omitted_grants::OmittedGrants;
-use crate::column_versions::without_column_version;
+use crate::database::options::declared_roles_sql;
 use crate::error::PostgresError;
-use crate::options::declared_roles_sql;
+use crate::programs::column_versions::without_column_version;
 use crate::sql::Session;
 
 /// The beginnings of the dump statements that are skipped, because they concern the original server or the platform's

@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::lineage::REMOVE_ALL;
 use super::schema::{ROLES, install, is_installed, role_sql};
+use crate::database::read_only::interfering_sql;
 use crate::error::PostgresError;
-use crate::read_only::interfering_sql;
 use crate::replica::Replica;
 use crate::sql::{Session, UNLOGGED_STATEMENTS, identifier, literal};
 

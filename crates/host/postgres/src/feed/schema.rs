@@ -1,7 +1,7 @@
 //! Creates the schema and the roles of change feeds. A database without a feed has neither.
 
+use crate::configuration::settings::ROLE_FEEDS;
 use crate::error::PostgresError;
-use crate::settings::ROLE_FEEDS;
 use crate::sql::{Session, identifier, literal};
 
 /// A connector has up to four sessions, and its sidecar adds one.

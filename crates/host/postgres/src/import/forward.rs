@@ -14,6 +14,7 @@ use super::source::{
     OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
 };
 use super::untrusted_code::{check_code, wait_for_open_transactions};
+use crate::database::options::{compare_locales, declared_roles_sql};
 use crate::dump::{check_empty, row_security};
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
@@ -24,7 +25,6 @@ use crate::logical::preflight::{added_extension_rows, check_replicable};
 use crate::logical::publisher::publish;
 use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write_marker};
 use crate::logical::subscriber::{Start, subscribe};
-use crate::options::{compare_locales, declared_roles_sql};
 use crate::replica::Replica;
 use crate::sql::{Session, WRITE_PROBE, literal};
 

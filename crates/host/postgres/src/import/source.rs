@@ -11,7 +11,7 @@ use tokio_postgres::Config;
 
 use super::Import;
 use super::connection::{Purpose, connect};
-use crate::config::quote_conninfo;
+use crate::configuration::config::quote_conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::logical::publisher::unpublish;
 use crate::logical::stream::SETUP_TIMEOUT;

@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::catalog_queries::CatalogQueries;
 use super::stream::SETUP_TIMEOUT;
+use crate::database::options::declared_roles_sql;
 use crate::error::PostgresError;
-use crate::options::declared_roles_sql;
 use crate::sql::{Session, literal};
 
 const INDIRECT_SHOWN: usize = 10;

@@ -1,6 +1,6 @@
 //! Turns the output of `pg_dump` into SQL that the application's role can run, also on an earlier version.
 
-use crate::column_versions::without_column_version;
+use crate::programs::column_versions::without_column_version;
 
 /// The arguments of `pg_dump` that dump the definitions in all schemas except the platform's. Naming the application's
 /// schemas instead would omit the objects that have no schema, such as casts.

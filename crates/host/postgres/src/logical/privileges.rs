@@ -5,9 +5,9 @@ use dujiang_database::schema::SchemaObjects;
 use serde::Deserialize;
 
 use super::stream::SETUP_TIMEOUT;
+use crate::database::options::{declared_roles_sql, owner_statements};
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::PostgresError;
-use crate::options::{declared_roles_sql, owner_statements};
-use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::Session;
 
 /// A row of `privileges.sql`.

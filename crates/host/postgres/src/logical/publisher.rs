@@ -7,10 +7,10 @@ use super::preflight::{
     added_extension_rows, check_replicable, set_full_identity, tables_without_identity,
 };
 use super::stream::{NAME, SETUP_TIMEOUT, TRUNCATED_PARTITIONS, Table, relations_sql, tables};
+use crate::database::logged_tables::{list_unlogged, make_logged};
 use crate::error::PostgresError;
 use crate::feed::lineage as feeds;
-use crate::lifecycle::POLL;
-use crate::logged_tables::{list_unlogged, make_logged};
+use crate::server::lifecycle::POLL;
 use crate::sql::Session;
 
 const DROP_PUBLICATION: &str =

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::LogicalReplication;
+use crate::configuration::settings::ROLE_MAINTENANCE;
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::PostgresError;
-use crate::schema::IS_APPLICATION_SCHEMA;
-use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, literal};
 
 /// The name of the publication, the subscription and the replication slot. No host's slot starts with an underscore.

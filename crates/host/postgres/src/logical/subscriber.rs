@@ -21,14 +21,14 @@ use super::privileges::copy_privileges;
 use super::publisher::{drop_slots, unpublish};
 use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker};
 use super::unvalidated_checks;
-use crate::config::conninfo;
+use crate::configuration::config::conninfo;
+use crate::configuration::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
+use crate::configuration::state::Upstream;
+use crate::database::options::compare_locales;
 use crate::error::{PostgresError, file_error};
 use crate::feed::lineage as feeds;
-use crate::installation::Invocation;
-use crate::options::compare_locales;
-use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
+use crate::programs::installation::Invocation;
 use crate::sql::{Session, WRITE_PROBE, identifier, literal};
-use crate::state::Upstream;
 
 /// The `application_name` of a subscriber's connection. The name is not a valid host name, so the subscriber never
 /// counts for the publisher's sync set.

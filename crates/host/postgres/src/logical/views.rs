@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::stream::SCAN_TIMEOUT;
+use crate::database::materialized_views::{APPLICATION_SETTINGS, LIST, MaterializedView};
 use crate::error::PostgresError;
-use crate::materialized_views::{APPLICATION_SETTINGS, LIST, MaterializedView};
 use crate::sql::Session;
 
 /// SQL that begins a transaction, deletes the refresh markers, and returns the materialized views that the publisher

@@ -17,17 +17,17 @@ use tokio_postgres::error::SqlState;
 use super::catalog::plan;
 use super::rows::RowMasker;
 use super::scramble::Scrambler;
-use crate::config::conninfo;
+use crate::configuration::config::conninfo;
+use crate::configuration::settings::ROLE_MAINTENANCE;
+use crate::configuration::state::Upstream;
 use crate::error::PostgresError;
-use crate::installation::Invocation;
 use crate::logical::dump::{DUMP_ARGS, executable_sql};
 use crate::logical::privileges::copy_privileges;
 use crate::logical::stream::SCAN_TIMEOUT;
 use crate::logical::subscriber::copy_sequences;
+use crate::programs::installation::Invocation;
 use crate::replica::Replica;
-use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, identifier, literal};
-use crate::state::Upstream;
 
 /// The amount of rows that is masked in one piece, on a thread that may block.
 const BATCH_BYTES: usize = 256 << 10;

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 
 use super::ReplicaReconciler;
 use super::sessions::TIMEOUT;
+use crate::admission::unproven_promotion::PENDING;
 use crate::error::PostgresError;
 use crate::logical::LogicalReplication;
 use crate::rows::UnixMicros;
 use crate::sql::{Session, literal};
-use crate::unproven_promotion::PENDING;
 
 /// How long the reconciliation after a promotion without proof waits for another unit's running transactions to end,
 /// before it reads that unit's data.

@@ -10,10 +10,10 @@ use dujiang_database::health::{
 use tokio::time::sleep;
 
 use super::fragments::{RECORDED_STATEMENTS, index_bloat, is_platform_statement, redacted_query};
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::{PostgresError, RowError};
 use crate::replica::Replica;
 use crate::rows::Row;
-use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::{Session, literal};
 
 /// The sessions in lock queues. A session that only blocks comes first, and the others follow in the order of their arrival.

@@ -9,9 +9,9 @@ use dujiang_service::disk_space::DiskSpace;
 use dujiang_types::validation::join;
 use tokio_postgres::error::SqlState;
 
+use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::sql::{Session, literal};
 
 /// The time limit for one table or index.

@@ -1,0 +1,7 @@
+//! The running PostgreSQL server of a replica: its start and stop, and the observation of its state and health.
+
+mod certificate;
+mod health;
+pub(crate) mod lifecycle;
+pub(crate) mod observe;
+pub(crate) mod postmaster;
