@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::http::header;
 use dujiang_api::application::Application;
 use dujiang_api::application::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::application::route::ANY_HOST;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Phase;
@@ -17,7 +18,7 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Context, wait};
 use dujiang_control_core::shares::Activity;
 use dujiang_control_core::telemetry_filter::restrict_query;
-use dujiang_control_core::{Cluster, admission, proxy};
+use dujiang_control_core::{Cluster, admission, conditions, proxy};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
@@ -43,7 +44,7 @@ pub(super) fn condition(application: &Application) -> Option<&Condition> {
     if application.status.observed_generation != application.metadata.generation {
         return None;
     }
-    application.status.conditions.first()
+    conditions::find(&application.status.conditions, UPDATED)
 }
 
 pub(super) fn failure(application: &Application) -> Option<String> {

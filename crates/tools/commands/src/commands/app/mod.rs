@@ -13,13 +13,14 @@ mod restore;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::ConditionStatus;
+use dujiang_api::application::instances::UPDATED;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::command::{BackupVolume, RestartApplication};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{Phase, UnitSpec};
+use dujiang_api::{Condition, ConditionStatus};
 use dujiang_client::Client;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_types::{AppId, Failure, ScopeLevel};
@@ -382,7 +383,7 @@ async fn print_state(
         return output::json(application);
     }
 
-    if let Some(condition) = application.status.conditions.first() {
+    if let Some(condition) = rollout_condition(application) {
         output::line(format_args!("{}: {}", application.name(), condition.reason))?;
     }
     urls(client, application)
@@ -437,6 +438,11 @@ async fn urls(
         .collect())
 }
 
+fn rollout_condition(application: &Application) -> Option<&Condition> {
+    let mut conditions = application.status.conditions.iter();
+    conditions.find(|condition| condition.kind == UPDATED)
+}
+
 /// Waits until an application's latest spec is rolled out and its databases exist, and returns the application. Fails
 /// if the application's condition reports that the rollout has failed. The caller must set a timeout.
 async fn wait_until_updated(
@@ -451,7 +457,7 @@ async fn wait_until_updated(
             .await?;
         let is_current = application.status.observed_generation == application.metadata.generation;
         let condition = if is_current {
-            application.status.conditions.first()
+            rollout_condition(&application)
         } else {
             None
         };
