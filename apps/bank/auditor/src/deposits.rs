@@ -299,7 +299,6 @@ impl<'b> DepositAudit<'_, 'b> {
     /// after the last closed day, and the accrued but unsettled interest, rounded to minor units. Returns `None` if a
     /// rate is missing or invalid.
     fn recompute(&self, rates: &Rates<'b>) -> Option<(Vec<Settlement>, Accrued<i128>)> {
-        let terms = &self.deposit.terms;
         let mut movements = self.movements();
         let mut settled = Vec::new();
         let mut balance = 0_i128;
@@ -315,13 +314,11 @@ impl<'b> DepositAudit<'_, 'b> {
             .closed
             .filter(|closed| *closed <= next_day(self.through));
         let end = closing.unwrap_or(next_day(self.through));
-        let unit = if terms.whole_units {
-            10_i128.pow(self.account.currency.decimals().into())
-        } else {
-            1
-        };
+        let major_unit = 10_i128.pow(self.account.currency.decimals().into());
 
         while day < end {
+            let terms = self.deposit.terms_on(day);
+            let unit = if terms.whole_units { major_unit } else { 1 };
             balance += movements.remove(&day).unwrap_or(0);
             let interest_base = if balance < 0 {
                 balance
@@ -352,12 +349,12 @@ impl<'b> DepositAudit<'_, 'b> {
                 self.account.opened,
                 self.through,
                 next_day(self.through),
-                terms,
+                self.deposit.terms_on(self.through),
                 rates,
             )?;
             accrued = (
                 interest.plus(&carry.0).rounded(),
-                period.overdraft(terms)?.plus(&carry.1).rounded(),
+                period.overdraft()?.plus(&carry.1).rounded(),
             );
         }
 
@@ -376,26 +373,21 @@ impl<'b> DepositAudit<'_, 'b> {
         paid_on: Date,
         rates: &Rates<'b>,
     ) -> Option<Settlement> {
-        let terms = &self.deposit.terms;
+        let terms = self.deposit.terms_on(rate_of);
         let exact = period
             .value(self.account.opened, rate_of, paid_on, terms, rates)?
             .plus(&carry.0);
-        let owed = period.overdraft(terms)?.plus(&carry.1);
+        let owed = period.overdraft()?.plus(&carry.1);
         let interest_minor = exact.rounded();
         let overdraft_minor = owed.rounded();
-        let tax_minor = match &terms.tax {
-            None => 0,
-            Some(tax) => {
-                let mut earlier = Vec::new();
-                for (rate, part) in &period.taxed {
-                    let earned = part.value(self.account.opened, rate_of, paid_on, terms, rates)?;
-                    earlier.push((parse_rate(*rate)?, earned.plus(&carry.0)));
-                }
 
-                let last = period.tax.or_else(|| rates.on(rate_of, tax))?;
-                tax_on(interest_minor, &earlier, &parse_rate(last)?)
-            }
-        };
+        let mut earlier = Vec::new();
+        for (rate, part) in &period.taxed {
+            let earned = part.value(self.account.opened, rate_of, paid_on, terms, rates)?;
+            earlier.push((parse_rate(*rate)?, earned.plus(&carry.0)));
+        }
+        let last = period.tax.or_else(|| tax_rate(terms, rate_of, rates))?;
+        let tax_minor = tax_on(interest_minor, &earlier, &parse_rate(last)?);
 
         let left = |exact: &Fraction, settled: i128| match terms.remainder {
             Remainder::Carried => exact.plus(&Fraction::new(-settled, 1)).reduced(),
@@ -451,9 +443,14 @@ impl<'b> DepositAudit<'_, 'b> {
         let at = &self.account.account;
         let sum = |paid: &BTreeMap<Date, i128>| paid.values().sum::<i128>();
         let due = |of: fn(&Settlement) -> i128| settled.iter().map(of).sum::<i128>();
-        let tiers = &self.deposit.terms.tiers;
-        let has_spread_below_zero =
-            rates.has_spread_below_zero(tiers.iter().map(|tier| &tier.rate));
+        let all_terms =
+            || std::iter::once(&self.deposit.terms).chain(self.deposit.later_terms.values());
+        let credit_rates = || {
+            all_terms()
+                .flat_map(|terms| &terms.tiers)
+                .map(|tier| &tier.rate)
+        };
+        let has_spread_below_zero = rates.has_spread_below_zero(credit_rates());
         compare_interest(
             report,
             "deposit.interest",
@@ -476,10 +473,8 @@ impl<'b> DepositAudit<'_, 'b> {
         );
 
         // After a recomputation, a later payment corrects an earlier payment, so only the totals can agree.
-        let was_below_zero = tiers
-            .iter()
-            .map(|tier| &tier.rate)
-            .chain(&self.deposit.terms.overdraft)
+        let was_below_zero = credit_rates()
+            .chain(all_terms().filter_map(|terms| terms.overdraft.as_ref()))
             .any(|rate| rates.was_below_zero(rate));
         if !backdated && !self.was_set_aside && !was_below_zero {
             // Closure on the day after a settlement produces two payments with the same date.
@@ -507,9 +502,10 @@ struct Period<'b> {
     tax: Option<RateText<'b>>,
     /// Each earlier tax rate, with the period as it was when that rate ended.
     taxed: Vec<(RateText<'b>, Period<'b>)>,
-    by_rate: BTreeMap<RateText<'b>, i128>,
+    /// The key has the rate, and the number of days in its year.
+    by_rate: BTreeMap<(RateText<'b>, i32), i128>,
     by_tier: BTreeMap<usize, i128>,
-    overdrawn: BTreeMap<RateText<'b>, i128>,
+    overdrawn: BTreeMap<(RateText<'b>, i32), i128>,
 }
 
 impl<'b> Period<'b> {
@@ -532,13 +528,11 @@ impl<'b> Period<'b> {
         terms: &'b DepositTerms,
         rates: &Rates<'b>,
     ) -> Option<()> {
-        if let Some(tax) = &terms.tax {
-            let today = rates.on(day, tax)?;
-            if let Some(ended) = self.tax.replace(today).filter(|before| *before != today) {
-                let mut taxed = std::mem::take(&mut self.taxed);
-                taxed.push((ended, self.clone()));
-                self.taxed = taxed;
-            }
+        let today = tax_rate(terms, day, rates)?;
+        if let Some(ended) = self.tax.replace(today).filter(|before| *before != today) {
+            let mut taxed = std::mem::take(&mut self.taxed);
+            taxed.push((ended, self.clone()));
+            self.taxed = taxed;
         }
 
         // Count from the period start because 30/360 is not additive.
@@ -553,7 +547,7 @@ impl<'b> Period<'b> {
         if interest_base < 0 {
             if let Some(overdraft) = &terms.overdraft {
                 let rate = rates.fixed_on(rate_of, day, overdraft)?;
-                *self.overdrawn.entry(rate).or_default() -=
+                *self.overdrawn.entry((rate, year(terms.days))).or_default() -=
                     interest_base * i128::from(interest_days);
             }
             return Some(());
@@ -565,7 +559,7 @@ impl<'b> Period<'b> {
                 *self.by_tier.entry(tier).or_default() += minor_days;
             } else {
                 let rate = rates.fixed_on(rate_of, day, &terms.tiers[tier].rate)?;
-                *self.by_rate.entry(rate).or_default() += minor_days;
+                *self.by_rate.entry((rate, year(terms.days))).or_default() += minor_days;
             }
         }
 
@@ -573,11 +567,11 @@ impl<'b> Period<'b> {
     }
 
     /// Returns the overdraft interest of the settlement period, in unrounded minor units; `None` if a rate is invalid.
-    fn overdraft(&self, terms: &DepositTerms) -> Option<Fraction> {
+    fn overdraft(&self) -> Option<Fraction> {
         self.overdrawn
             .iter()
-            .try_fold(Fraction::zero(), |sum, (rate, minor_days)| {
-                Some(sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year(terms.days))))
+            .try_fold(Fraction::zero(), |sum, ((rate, year), minor_days)| {
+                Some(sum.plus(&parse_rate(*rate)?.scaled(*minor_days, *year)))
             })
     }
 
@@ -605,16 +599,24 @@ impl<'b> Period<'b> {
         };
 
         let mut sum = Fraction::zero();
-        for (rate, minor_days) in &self.by_rate {
-            sum = sum.plus(&effective(*rate)?.scaled(*minor_days, year));
+        for ((rate, year), minor_days) in &self.by_rate {
+            sum = sum.plus(&effective(*rate)?.scaled(*minor_days, *year));
         }
 
         for (tier, minor_days) in &self.by_tier {
-            let rate = rates.on(on.max(opened), &terms.tiers[*tier].rate)?;
+            let rate = rates.on(on.max(opened), &terms.tiers.get(*tier)?.rate)?;
             sum = sum.plus(&effective(rate)?.scaled(*minor_days, year));
         }
 
         Some(sum)
+    }
+}
+
+/// Returns the rate of the tax on the interest of `day`, which is 0% if the terms have no tax.
+fn tax_rate<'b>(terms: &'b DepositTerms, day: Date, rates: &Rates<'b>) -> Option<RateText<'b>> {
+    match &terms.tax {
+        Some(tax) => rates.on(day, tax),
+        None => Some(("0%", "0%")),
     }
 }
 

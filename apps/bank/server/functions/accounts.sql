@@ -162,6 +162,31 @@ LANGUAGE sql STABLE AS $$
     )
 $$;
 
+-- Whether the identity document of a person who represents the customer on that day has expired.
+CREATE OR REPLACE FUNCTION has_expired_representative(of_customer text, on_day date)
+RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (
+        SELECT FROM public.relations JOIN public.customers USING (customer)
+        WHERE customer = of_customer AND relations.kind <> 'beneficial_owner'
+            AND from_day <= on_day AND (until_day IS NULL OR until_day >= on_day)
+            AND (relations.kind <> 'guardian' OR incapable OR birth_date + interval '18 years' > on_day)
+            AND (person ->> 'valid_until')::date < on_day
+    )
+$$;
+
+-- Whether this unit has the launch, or the value of a rate or table, that a row of expected_changes describes.
+CREATE OR REPLACE FUNCTION has_change(of_kind text, of_name text, of_launch integer, from_day date)
+RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT CASE of_kind
+        WHEN 'launch' THEN EXISTS (SELECT FROM public.product_launches WHERE code = of_name AND launch = of_launch)
+        WHEN 'rate' THEN EXISTS (SELECT FROM public.announced_rates WHERE name = of_name AND first_day = from_day)
+        WHEN 'table' THEN EXISTS (SELECT FROM public.announced_tables WHERE name = of_name AND first_day = from_day)
+        ELSE false
+    END
+$$;
+
 -- The place of a version among the versions of its product, from 1. The place differs from the version's number after a
 -- restore has skipped numbers.
 CREATE OR REPLACE FUNCTION version_position(of_code text, of_version integer)

@@ -16,6 +16,7 @@ use crate::api::routes::{instance_router, router};
 use crate::api::state::ApiState;
 use crate::api::{imports, openapi, scheduled_files};
 use crate::catalog::changes::{self, CATALOG_MESSAGE};
+use crate::catalog::expected::{self, ABANDONED_MESSAGE, EXPECT_MESSAGE};
 use crate::clearing::adapter::ClearingConfig;
 use crate::clearing::iso20022::BankIdentity;
 use crate::common::broadcast::log_rejection;
@@ -25,6 +26,7 @@ use crate::jobs::archive::Archiver;
 use crate::jobs::end_of_day::metrics::Metrics;
 use crate::jobs::end_of_day::runner;
 use crate::jobs::failing::FailingJobs;
+use crate::jobs::reference_data::{self, PUBLISHED_MESSAGE};
 use crate::jobs::{clearing, gl_aggregation, hold_expiry};
 use crate::operations::customers::claims::{self, CLAIM_MESSAGE};
 use crate::operations::exchange::rates::{self, EXCHANGE_RATE_MESSAGE};
@@ -51,8 +53,9 @@ pub struct BankConfig {
     pub identity: BankIdentity,
     /// The clearing system. Without one, interbank payments are rejected.
     pub clearing: Option<ClearingConfig>,
-    /// Whether customers must complete know-your-customer (KYC) verification before opening accounts.
-    pub require_kyc: bool,
+    /// Whether customers must complete know-your-customer (KYC) verification before opening accounts. `None` means
+    /// that they must if the platform is in production.
+    pub require_kyc: Option<bool>,
     /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain.
     pub legacy_number_lengths: Vec<usize>,
 }
@@ -146,6 +149,8 @@ impl Application for Bank {
             CATALOG_MESSAGE => changes::receive(tx, message).await?,
             EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await?,
             STAFF_MESSAGE => staff::receive(tx, message).await?,
+            EXPECT_MESSAGE | ABANDONED_MESSAGE => return expected::receive(tx, message).await,
+            PUBLISHED_MESSAGE => return reference_data::receive(tx, message).await,
             CLAIM_MESSAGE => return claims::receive(tx, message).await,
             REFERENCE_CLAIM_MESSAGE => return reference_claims::receive(tx, message).await,
             REPRESENTATIVE_MESSAGE => return representatives::receive(tx, message).await,
@@ -221,6 +226,7 @@ impl Application for Bank {
             files,
             Box::pin(self.archiver.run(&unit, &self.failing_jobs)),
             hold_expiry::expire(unit.clone()),
+            Box::pin(reference_data::run(unit.clone())),
             clearing
         );
     }

@@ -40,7 +40,8 @@ enum Command {
     Journal(commands::journal::Command),
     /// Recomputes the local units' ledgers from their entries and reports discrepancies.
     ///
-    /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings.
+    /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings, and otherwise with
+    /// 3 if the interest of an account was not recomputed.
     Audit(commands::audit::Args),
     /// Converts the ledgers of version 0.1 to the smaller format, while the bank serves requests.
     ///
@@ -91,9 +92,12 @@ struct Args {
     /// This bank's BIC, if payment files may name it by one.
     #[arg(long, value_name = "BIC")]
     bic: Option<String>,
-    /// Open accounts only for active customers who have completed KYC.
+    /// Open accounts only for active customers who have completed KYC. This is the default in production.
     #[arg(long)]
     require_kyc: bool,
+    /// Open accounts for customers without a KYC record even in production, for example if another system verifies them.
+    #[arg(long, conflicts_with = "require_kyc")]
+    no_require_kyc: bool,
     /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain
     #[arg(
         long,
@@ -126,6 +130,9 @@ impl Args {
 /// The number of runtime threads. Two are enough, because the server mostly waits for the database.
 const WORKER_THREADS: usize = 2;
 
+/// The exit code of an audit that has no findings, but has skipped accounts.
+const EXIT_INCOMPLETE: u8 = 3;
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
     log_to_stderr();
@@ -142,7 +149,11 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(error = &*error, "dujiang-bank failed");
-            ExitCode::FAILURE
+            if error.is::<commands::audit::Incomplete>() {
+                ExitCode::from(EXIT_INCOMPLETE)
+            } else {
+                ExitCode::FAILURE
+            }
         }
     }
 }
@@ -184,6 +195,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         first_day,
         archive_after_days,
         require_kyc,
+        no_require_kyc,
         legacy_number_lengths,
         bank_code,
         bic,
@@ -200,7 +212,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         archive_after_days,
         identity,
         clearing,
-        require_kyc,
+        require_kyc: (require_kyc || no_require_kyc).then_some(require_kyc),
         legacy_number_lengths,
     });
 

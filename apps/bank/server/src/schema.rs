@@ -60,6 +60,7 @@ const FROZEN: &[(i32, &str)] = &[
     (45, include_str!("../migrations/045_withholding.sql")),
     (46, include_str!("../migrations/046_restore_events.sql")),
     (47, include_str!("../migrations/047_archive_rechecks.sql")),
+    (50, include_str!("../migrations/050_expected_changes.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only

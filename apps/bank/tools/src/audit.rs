@@ -22,6 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 struct UnitAudit {
     findings: Vec<Finding>,
     coverage: Coverage,
+    /// The number of accounts whose interest was not recomputed, by product.
+    #[serde(default)]
+    skipped: BTreeMap<String, u64>,
 }
 
 #[derive(Deserialize)]
@@ -84,7 +87,7 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
         );
     }
 
-    let measurements = vec![
+    let mut measurements = vec![
         count(
             "entries audited",
             audits.values().map(|audit| audit.coverage.entries).sum(),
@@ -96,6 +99,14 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
             "accounts",
         ),
     ];
+
+    let skipped: u64 = audits
+        .values()
+        .flat_map(|audit| audit.skipped.values())
+        .sum();
+    if skipped > 0 {
+        measurements.push(count("interest not audited", skipped, "accounts"));
+    }
 
     Findings {
         violations,

@@ -6,6 +6,7 @@ use jiff::civil::Date;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::counterparty;
 use crate::load::HttpRequest;
@@ -33,6 +34,16 @@ pub enum Request {
         customer: String,
         /// The name under which the customer is registered.
         name: String,
+    },
+    /// Gives a test customer a made-up identity document.
+    AddDocument {
+        /// The number of the customer.
+        customer: String,
+    },
+    /// Completes the KYC of a customer who has a document.
+    VerifyCustomer {
+        /// The number of the customer.
+        customer: String,
     },
     /// Opens a current account for an existing customer.
     OpenAccount {
@@ -157,6 +168,8 @@ impl HttpRequest for Request {
     fn path(&self) -> String {
         match self {
             Self::OpenCustomer { customer, .. } => format!("/v1/customers/{customer}"),
+            Self::AddDocument { customer } => format!("/v1/customers/{customer}/documents"),
+            Self::VerifyCustomer { customer } => format!("/v1/customers/{customer}/state"),
             Self::OpenAccount { customer, .. } => format!("/v1/customers/{customer}/accounts"),
             Self::Deposit { account, .. } => format!("/v1/accounts/{account}/deposits"),
             Self::Withdrawal { account, .. } => format!("/v1/accounts/{account}/cash-withdrawals"),
@@ -183,6 +196,18 @@ impl HttpRequest for Request {
     fn body(&self) -> Option<Value> {
         match self {
             Self::OpenCustomer { name, .. } => Some(json!({ "name": name })),
+            Self::AddDocument { customer } => {
+                // A document's number has at most 30 characters, and must be unique in the bank.
+                let digest = Sha256::digest(customer);
+                let number = digest[..15].iter().map(|byte| format!("{byte:02X}"));
+                let number = number.collect::<Vec<_>>().concat();
+                Some(json!({
+                    "party": {"type": "person", "birth_date": "1990-01-01"},
+                    "document": {"type": "other", "kind": "test customer", "number": number},
+                    "valid_from": "2010-01-01",
+                }))
+            }
+            Self::VerifyCustomer { .. } => Some(json!({ "step": "verify" })),
             Self::OpenAccount {
                 currency,
                 limit_minor,
@@ -228,9 +253,10 @@ impl HttpRequest for Request {
 
     fn slot(&self) -> Option<Slot> {
         match self {
-            Self::OpenCustomer { customer: key, .. } | Self::OpenAccount { customer: key, .. } => {
-                Some(slot_of(key.as_bytes()))
-            }
+            Self::OpenCustomer { customer: key, .. }
+            | Self::AddDocument { customer: key }
+            | Self::VerifyCustomer { customer: key }
+            | Self::OpenAccount { customer: key, .. } => Some(slot_of(key.as_bytes())),
             Self::Deposit { account, .. }
             | Self::Withdrawal { account, .. }
             | Self::Transfer { from: account, .. }

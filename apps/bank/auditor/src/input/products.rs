@@ -1,5 +1,7 @@
 //! Deposit and loan terms in the auditor's input.
 
+use std::collections::BTreeMap;
+
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 
@@ -31,8 +33,18 @@ pub struct Deposit {
     /// Interest that had accrued in a legacy system when the account was imported, in minor units.
     #[serde(default)]
     pub carried_minor: i64,
-    /// Interest terms.
+    /// The interest terms of the opening day.
     pub terms: DepositTerms,
+    /// The terms that have replaced `terms`, by their first day.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub later_terms: BTreeMap<Date, DepositTerms>,
+}
+
+impl Deposit {
+    pub(crate) fn terms_on(&self, day: Date) -> &DepositTerms {
+        let latest = self.later_terms.range(..=day).next_back();
+        latest.map_or(&self.terms, |(_, terms)| terms)
+    }
 }
 
 /// Interest terms of a demand deposit.

@@ -36,6 +36,7 @@ pub(crate) fn savings() -> Product {
         overdraft: None,
     };
     Product::Deposit(Deposit {
+        later_terms: [].into(),
         carried_minor: 0,
         overdraft_accrued: "113203".into(),
         accrued: "223101".into(),

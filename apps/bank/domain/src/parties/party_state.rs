@@ -8,7 +8,8 @@ use super::state::AccountAction;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartyState {
-    /// The customer is registered but not yet verified. Only the customer's record may be amended.
+    /// The customer is registered but not yet verified. The customer cannot open an account. Accounts that are older
+    /// than the record stay usable, so that showing a first document does not lock a customer out.
     Pending,
     /// The customer is verified, and the state permits every action.
     Active,
@@ -71,7 +72,9 @@ impl PartyState {
     /// True if this state permits the action. Account states are checked separately.
     pub fn permits(self, action: PartyAction) -> bool {
         match (self, action) {
-            (Self::Active, _) | (Self::Pending | Self::Suspended, PartyAction::Amend) => true,
+            (Self::Active, _)
+            | (Self::Pending, PartyAction::Account(_))
+            | (Self::Pending | Self::Suspended, PartyAction::Amend) => true,
             (Self::Suspended, PartyAction::Account(action)) => {
                 matches!(
                     action,

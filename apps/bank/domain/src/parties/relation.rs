@@ -212,6 +212,9 @@ pub enum KycGap {
     /// A minor or legally incapable person has no guardian.
     #[error("the person lacks legal capacity and has no guardian")]
     Guardian,
+    /// The identity document of a legal representative, a signatory or a guardian has expired.
+    #[error("the identity document of a representative has expired")]
+    RepresentativeDocument,
 }
 
 /// Returns the know-your-customer (KYC) requirements that the party does not meet on `day`, such as a valid document or

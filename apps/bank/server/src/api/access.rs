@@ -519,6 +519,12 @@ impl Access {
         AccountResolver::new(&self.context, &self.state.legacy_number_lengths)
     }
 
+    /// Whether a customer must have completed KYC to open an account. By default, that holds in production.
+    pub(super) fn requires_kyc(&self) -> bool {
+        let is_production = self.context.units().is_production();
+        self.state.require_kyc.unwrap_or(is_production)
+    }
+
     /// True if the principal is a customer, so that the bank's internal notes must be left out of the response.
     pub(crate) fn is_customer(&self) -> bool {
         self.principal.kind() == PrincipalType::Customer

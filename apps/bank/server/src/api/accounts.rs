@@ -1,9 +1,7 @@
 //! Endpoints to open and read accounts and list their entries.
 
-use std::sync::Arc;
-
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use dujiang_bank_archive::ArchivedEntry;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
@@ -17,7 +15,6 @@ use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use super::access::Access;
-use super::state::ApiState;
 use crate::archive::history::ArchivedHistory;
 use crate::common::errors::account_not_found;
 use crate::common::input;
@@ -60,14 +57,18 @@ const ENTRIES: &str = "
     ),
 )]
 pub(super) async fn open_account(
-    State(state): State<Arc<ApiState>>,
     access: Access,
     Path(customer): Path<String>,
     write: Write<AccountRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let opening =
-        OpenAccount::new(customer, write.body, state.require_kyc, access.resolver()).await?;
+    let opening = OpenAccount::new(
+        customer,
+        write.body,
+        access.requires_kyc(),
+        access.resolver(),
+    )
+    .await?;
     Ok(access
         .execute(&write.key, Task::Opening(Box::new(opening)))
         .await?)

@@ -137,7 +137,7 @@ impl TransactionBody for Publish<'_> {
     }
 }
 
-/// Rebroadcasts a product to the other units, for example after adding a unit.
+/// Rebroadcasts a product to the other units.
 #[utoipa::path(
     post, path = "/v1/products/{code}/publication", tag = "products", request_body = EmptyBody,
     params(("code" = String, Path, description = "Code of the product")),

@@ -14,7 +14,7 @@ use super::catalog::Publication;
 use crate::common::broadcast::PeerUnits;
 use crate::common::input::{self, EmptyBody};
 use crate::operations::members::{MemberRequest, existing};
-use crate::operations::staff::{self, STAFF_MESSAGE, StaffMessage};
+use crate::operations::staff::{self, STAFF_MESSAGE};
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
@@ -57,13 +57,7 @@ struct PublishMember<'a> {
 impl TransactionBody for PublishMember<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let (request, revision) = existing(tx, self.member).await?;
-        let mut all = vec![StaffMessage::Member {
-            revision,
-            member: self.member.to_owned(),
-            request,
-        }];
-        all.extend(staff::replication_messages(tx, self.member).await?);
+        let all = staff::replication_messages(tx, self.member).await?;
         for message in &all {
             self.peers.broadcast(tx, STAFF_MESSAGE, message).await?;
         }
@@ -76,7 +70,7 @@ impl TransactionBody for PublishMember<'_> {
     }
 }
 
-/// Rebroadcasts a member with its officers and limits, for example after adding a unit.
+/// Rebroadcasts a member with its officers and limits to the other units.
 #[utoipa::path(
     post, path = "/v1/members/{member}/publication", tag = "officers", request_body = EmptyBody,
     params(("member" = String, Path, description = "The member")),

@@ -32,8 +32,9 @@ pub(crate) struct ApiState {
     pub(super) payee_lookups: Mutex<PayeeLookups>,
     pub(crate) identity: BankIdentity,
     pub(crate) clearing: Option<ClearingConfig>,
-    /// Whether customers must complete know-your-customer (KYC) verification before opening accounts.
-    pub(crate) require_kyc: bool,
+    /// Whether customers must complete know-your-customer (KYC) verification before opening accounts; `None` if the
+    /// bank's arguments do not say.
+    pub(crate) require_kyc: Option<bool>,
     pub(crate) legacy_number_lengths: Vec<usize>,
     pub(crate) aliases: Batcher<AliasLookup>,
 }
@@ -42,7 +43,7 @@ impl ApiState {
     pub(crate) fn new(
         identity: BankIdentity,
         clearing: Option<ClearingConfig>,
-        require_kyc: bool,
+        require_kyc: Option<bool>,
         legacy_number_lengths: Vec<usize>,
     ) -> Self {
         Self {

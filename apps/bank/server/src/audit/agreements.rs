@@ -1,5 +1,7 @@
 //! Translates stored product versions and customer agreements into the auditor's model.
 
+use std::collections::BTreeMap;
+
 use dujiang_bank_auditor::input::{
     DayCount, Deposit, DepositTakeover, DepositTerms, Fixing, FloatingTerms, Loan, LoanTakeover,
     Method, NoticeCancellation, NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder,
@@ -117,6 +119,7 @@ impl StoredAgreement {
                     accrued: (*accrued).to_owned(),
                     overdraft_accrued: (*overdraft).to_owned(),
                     terms,
+                    later_terms: BTreeMap::new(),
                 }))
             }
             ("fixed_term" | "notice_deposit", [accrued]) => time_deposit(
@@ -130,6 +133,22 @@ impl StoredAgreement {
                 .map(Product::Loan),
             _ => None,
         }
+    }
+
+    /// Translates a current account that follows the product's versions, which `by_day` lists from the opening day on.
+    /// Returns `None` for other accounts.
+    pub(super) fn following(&self, class: &Class, by_day: &[(Date, &Value)]) -> Option<Product> {
+        let ((_, first), later) = by_day.split_first()?;
+        let Product::Deposit(mut deposit) = self.product(class, &first["kind"])? else {
+            return None;
+        };
+
+        for (day, version) in later {
+            let terms = terms(&version["kind"]["interest"])?;
+            deposit.later_terms.insert(*day, terms);
+        }
+
+        Some(Product::Deposit(deposit))
     }
 
     fn loan(&self, kind: &Value, [accrued, penalty_accrued, allowance]: [&str; 3]) -> Option<Loan> {

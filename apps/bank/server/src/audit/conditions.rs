@@ -52,15 +52,13 @@ impl Launch {
     }
 }
 
-/// Returns the fees and limits that have applied to an account since its opening, by effective date. The list is empty
-/// if the account never had a fee or a limit. Returns `None` if a product document is malformed.
-pub(super) fn conditions(
+/// Returns the product version that was launched for an account on its opening day, and on each later day with a launch.
+/// Returns `None` if a version is missing.
+pub(super) fn versions_by_day<'a>(
     opened: &AccountOpening<'_>,
-    versions: &[Value],
+    versions: &'a [Value],
     launches: &[Launch],
-) -> Option<Vec<Conditions>> {
-    let version = |number: i32| versions.get(usize::try_from(number).ok()?.checked_sub(1)?);
-    let own = version(opened.version)?;
+) -> Option<Vec<(Date, &'a Value)>> {
     let own_launches: Vec<&Launch> = launches
         .iter()
         .filter(|launch| launch.covers(opened))
@@ -73,13 +71,31 @@ pub(super) fn conditions(
     days.sort_unstable();
     days.dedup();
 
-    let mut all = Vec::with_capacity(days.len());
-    for day in days {
+    let of_day = |day: Date| {
         let begun = own_launches.iter().filter(|launch| launch.from <= day);
         // Among launches with the same start date, the latest wins.
-        let today = begun
-            .max_by_key(|launch| launch.from)
-            .map_or(Some(own), |launch| version(launch.version))?;
+        let latest = begun.max_by_key(|launch| launch.from);
+        let number = latest.map_or(opened.version, |launch| launch.version);
+        Some((day, version(versions, number)?))
+    };
+    days.into_iter().map(of_day).collect()
+}
+
+/// Returns the version with this position, counted from 1.
+fn version(versions: &[Value], position: i32) -> Option<&Value> {
+    versions.get(usize::try_from(position).ok()?.checked_sub(1)?)
+}
+
+/// Returns the fees and limits that have applied to an account since its opening, by effective date. The list is empty
+/// if the account never had a fee or a limit. Returns `None` if a product document is malformed.
+pub(super) fn conditions(
+    opened: &AccountOpening<'_>,
+    versions: &[Value],
+    launches: &[Launch],
+) -> Option<Vec<Conditions>> {
+    let own = version(versions, opened.version)?;
+    let mut all = Vec::new();
+    for (day, today) in versions_by_day(opened, versions, launches)? {
         let of = |group: &str| {
             if own["version_policy"][group] == "opening" {
                 &own[group]

@@ -56,8 +56,8 @@ pub struct AuditExtract {
     pub input: AuditInput,
     /// The number of accounts whose interest the auditor cannot recompute, by product code.
     ///
-    /// An account is skipped if its terms changed or are unsupported, if its import is not complete, or if version 0.1
-    /// stored a notice cancellation and a withdrawal on the same day.
+    /// An account is skipped if its terms are unsupported, if it is a loan or a time deposit that follows changing terms,
+    /// if its import is not complete, or if version 0.1 stored a notice cancellation and a withdrawal on the same day.
     pub skipped: BTreeMap<String, u64>,
     /// The position of each account in `input.accounts`, by account number.
     indexes: HashMap<String, usize>,
@@ -367,12 +367,23 @@ impl AuditExtract {
         let none = ProductHistory::default();
         let line = lines.get(code).unwrap_or(&none);
 
+        let opened = AccountOpening {
+            account: &account,
+            member: row.try_get("member")?,
+            cohort: row.try_get("cohort")?,
+            on: row.try_get("opened_on")?,
+            version: opened_under,
+        };
+
         let known = if row.try_get("is_unverifiable")? {
             None
         } else if row.try_get("is_void")? {
             Some(Product::Plain)
+        } else if let Some(kind) = in_force(&line.versions, opened_under) {
+            own.product(class, kind)
         } else {
-            in_force(&line.versions, opened_under).and_then(|kind| own.product(class, kind))
+            conditions::versions_by_day(&opened, &line.versions, &line.launches)
+                .and_then(|by_day| own.following(class, &by_day))
         };
         let mut product = known.unwrap_or_else(|| {
             *self.skipped.entry(code.to_owned()).or_default() += 1;
@@ -398,13 +409,6 @@ impl AuditExtract {
             .first()
             .is_some_and(|version| version["kind"]["type"] == "current")
         {
-            let opened = AccountOpening {
-                account: &account,
-                member: row.try_get("member")?,
-                cohort: row.try_get("cohort")?,
-                on: row.try_get("opened_on")?,
-                version: opened_under,
-            };
             let conditions = conditions::conditions(&opened, &line.versions, &line.launches);
             let unread =
                 || Failure::internal(format!("the fees or limits of {code} are malformed"));

@@ -11,6 +11,7 @@ use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::expected::day_of_receipt;
 use super::lock::LOCK_CATALOG;
 use super::products::{posted_rates, product_line};
 use super::tables::{self, history};
@@ -207,10 +208,8 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
                 return Err(out_of_order());
             }
 
-            // A late launch takes effect on the open day, so past days never change.
-            let open = open_day(tx).await?;
             let effective = Launch {
-                from: terms.from.max(open),
+                from: terms.from.max(day_of_receipt(tx).await?),
                 ..terms.clone()
             };
             let previous_day = effective
@@ -228,7 +227,7 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
         }
         CatalogItem::Rate { name, history } => {
             tx.query(LOCK_CATALOG, &[]).await?;
-            add_rates(tx, name, history, open_day(tx).await?).await
+            add_rates(tx, name, history, day_of_receipt(tx).await?).await
         }
         CatalogItem::Table { name, history } => tables::apply_replicated(tx, name, history).await,
     }
@@ -390,18 +389,18 @@ pub(crate) async fn add_rate(
     add_rates(tx, name, &[(from, rate)], open).await
 }
 
-/// Inserts the values of a rate's history that this unit lacks, and records the open day as their date of receipt.
+/// Inserts the values of a rate's history that this unit lacks, with their date of receipt.
 async fn add_rates(
     tx: &Transaction,
     name: &str,
     history: &[(Date, Rate)],
-    open: Date,
+    received_on: Date,
 ) -> Result<(), Failure> {
     let (days, rates): (Vec<Date>, Vec<String>) = history
         .iter()
         .map(|(from, rate)| (*from, rate.to_string()))
         .unzip();
-    tx.query(ADD_RATES, &[&name, &days, &rates, &open])
+    tx.query(ADD_RATES, &[&name, &days, &rates, &received_on])
         .await
         .map(drop)
 }

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio_postgres::Row;
 
+use super::expected::day_of_receipt;
 use super::lock::LOCK_CATALOG;
 use crate::common::business_day::open_day;
 
@@ -166,17 +167,17 @@ pub(crate) async fn apply_replicated(
     history: &[(Date, Value)],
 ) -> Result<(), Failure> {
     tx.query(LOCK_CATALOG, &[]).await?;
-    write(tx, name, history, open_day(tx).await?).await
+    write(tx, name, history, day_of_receipt(tx).await?).await
 }
 
 async fn write(
     tx: &Transaction,
     name: &str,
     tables: &[(Date, Value)],
-    open: Date,
+    received_on: Date,
 ) -> Result<(), Failure> {
     let (days, documents): (Vec<Date>, Vec<Value>) = tables.iter().cloned().unzip();
-    tx.query(ADD, &[&name, &days, &documents, &open])
+    tx.query(ADD, &[&name, &days, &documents, &received_on])
         .await
         .map(drop)
 }

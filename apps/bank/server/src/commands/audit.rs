@@ -108,7 +108,20 @@ impl Audit {
     }
 }
 
+/// The auditor has no findings, but has not examined every account.
+#[derive(Debug, thiserror::Error)]
+#[error("the audit is incomplete, because the interest of {0} accounts was not recomputed")]
+pub(crate) struct Incomplete(u64);
+
 pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
+    match require_no_findings(args).await? {
+        0 => Ok(()),
+        skipped => Err(Incomplete(skipped).into()),
+    }
+}
+
+/// Audits the units and prints the results. Returns the number of accounts whose interest was not recomputed.
+pub(super) async fn require_no_findings(args: Args) -> Result<u64, Box<dyn Error>> {
     let mut primaries = Vec::new();
     let mut audits = BTreeMap::new();
     let mut errors = Vec::new();
@@ -142,7 +155,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
     let failed = audits.iter().filter(|(_, audit)| !audit.report.is_clean());
     errors.extend(failed.map(|(unit, _)| format!("the audit of {unit} found discrepancies")));
     if errors.is_empty() {
-        Ok(())
+        Ok(audits
+            .values()
+            .flat_map(|audit| audit.skipped.values())
+            .sum())
     } else {
         Err(errors.join("; ").into())
     }

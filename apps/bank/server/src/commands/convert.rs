@@ -40,7 +40,7 @@ pub(crate) async fn run(args: ConvertArgs) -> Result<(), Box<dyn Error>> {
     }
 
     if !args.skip_audit {
-        let before = audit::run(args.audit.clone()).await;
+        let before = audit::require_no_findings(args.audit.clone()).await;
         before.map_err(|error| {
             format!("nothing was converted, because the first audit failed: {error}")
         })?;
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: ConvertArgs) -> Result<(), Box<dyn Error>> {
     }
 
     if !args.skip_audit {
-        let after = audit::run(args.audit).await;
+        let after = audit::require_no_findings(args.audit).await;
         after.map_err(|error| {
             format!("the conversion is finished, but the second audit failed: {error}")
         })?;

@@ -1,22 +1,36 @@
 //! Broadcasts reference data from the owning unit to all others through the outbox.
 
+use std::collections::BTreeMap;
+
 use dujiang_bank_domain::AccountNumber;
 use dujiang_sdk::{Failure, Message, MessageOutcome, Transaction, UnitContext};
+use dujiang_types::{Slot, UnitId};
 use serde::Serialize;
 use uuid::Uuid;
 
 use super::errors::internal_error;
 
-/// All units of the bank except the current unit. Each is addressed by a placeholder account number in its first slot.
+/// One slot of each unit of the bank except the current unit.
+pub(crate) fn peer_slots(context: &UnitContext) -> BTreeMap<UnitId, Slot> {
+    let mut slots = context.units().slots();
+    slots.remove(context.unit().name());
+    slots
+}
+
+/// The units that receive a broadcast. Each is addressed by a placeholder account number in its first slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerUnits(Vec<String>);
 
 impl PeerUnits {
+    /// All units of the bank except the current unit.
     pub(crate) fn of(context: &UnitContext) -> Self {
-        let mut slots = context.units().slots();
-        slots.remove(context.unit().name());
+        Self::owning(peer_slots(context).into_values())
+    }
+
+    /// The units that own `slots`.
+    pub(crate) fn owning(slots: impl IntoIterator<Item = Slot>) -> Self {
         let numbers = slots
-            .into_values()
+            .into_iter()
             .filter_map(|slot| AccountNumber::new(slot, 0));
         Self(numbers.map(|number| number.to_string()).collect())
     }

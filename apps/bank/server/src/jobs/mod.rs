@@ -6,3 +6,4 @@ pub(crate) mod end_of_day;
 pub(crate) mod failing;
 pub(crate) mod gl_aggregation;
 pub(crate) mod hold_expiry;
+pub(crate) mod reference_data;

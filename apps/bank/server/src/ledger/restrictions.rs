@@ -40,9 +40,10 @@ impl Restrictions {
         status: Lifecycle,
         operation: AccountAction,
     ) -> Result<Option<i64>, Forbidden> {
-        // Existing accounts stay usable while KYC verification is pending.
-        let customer = self.customer.filter(|state| *state != PartyState::Pending);
-        if customer.is_some_and(|state| !state.permits(PartyAction::Account(operation))) {
+        if self
+            .customer
+            .is_some_and(|state| !state.permits(PartyAction::Account(operation)))
+        {
             return Err(Forbidden);
         }
 

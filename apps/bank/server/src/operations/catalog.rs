@@ -4,7 +4,7 @@ use dujiang_bank_domain::BankCode;
 use dujiang_bank_domain::rules::Rate;
 use dujiang_bank_domain::rules::product::Product;
 use dujiang_bank_domain::rules::product::line::{Audience, Launch};
-use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, UnitContext};
 use http::StatusCode;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use crate::catalog::changes::{
     CATALOG_MESSAGE, CatalogItem, add_launch, add_rate, add_version, lock_counts, rate_item,
     table_item,
 };
+use crate::catalog::expected::ExpectedChange;
 use crate::catalog::products::product_line;
 use crate::catalog::tables;
 use crate::common::broadcast::PeerUnits;
@@ -82,7 +83,7 @@ pub(crate) struct LaunchRequest {
 pub(crate) struct AddLaunch<'a> {
     pub(crate) code: &'a str,
     pub(crate) request: &'a LaunchRequest,
-    pub(crate) peers: PeerUnits,
+    pub(crate) context: &'a UnitContext,
 }
 
 impl TransactionBody for AddLaunch<'_> {
@@ -113,13 +114,20 @@ impl TransactionBody for AddLaunch<'_> {
 
         let launch = counts.launches + 1;
         add_launch(tx, self.code, launch, &terms, open_day(tx).await?).await?;
+        if launch > 1 {
+            ExpectedChange::launch(self.code, launch, *from)
+                .announce(self.context)
+                .await?;
+        }
 
         let item = CatalogItem::Launch {
             code: self.code.to_owned(),
             launch,
             terms,
         };
-        self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
+        PeerUnits::of(self.context)
+            .broadcast(tx, CATALOG_MESSAGE, &item)
+            .await?;
         StoredResponse::json(StatusCode::CREATED, self.request)
     }
 }
@@ -154,7 +162,7 @@ pub(crate) struct RateRequest {
 pub(crate) struct AnnounceRate<'a> {
     pub(crate) name: &'a str,
     pub(crate) request: &'a RateRequest,
-    pub(crate) peers: PeerUnits,
+    pub(crate) context: &'a UnitContext,
 }
 
 impl TransactionBody for AnnounceRate<'_> {
@@ -166,8 +174,15 @@ impl TransactionBody for AnnounceRate<'_> {
         }
 
         add_rate(tx, self.name, from, rate).await?;
-        self.peers
-            .broadcast(tx, CATALOG_MESSAGE, &rate_item(tx, self.name).await?)
+        let item = rate_item(tx, self.name).await?;
+        if matches!(&item, CatalogItem::Rate { history, .. } if history.len() > 1) {
+            ExpectedChange::rate(self.name, from)
+                .announce(self.context)
+                .await?;
+        }
+
+        PeerUnits::of(self.context)
+            .broadcast(tx, CATALOG_MESSAGE, &item)
             .await?;
         StoredResponse::json(StatusCode::CREATED, self.request)
     }
@@ -188,14 +203,17 @@ pub(crate) struct TableRequest {
 pub(crate) struct AnnounceTable<'a> {
     pub(crate) name: &'a str,
     pub(crate) request: &'a TableRequest,
-    pub(crate) peers: PeerUnits,
+    pub(crate) context: &'a UnitContext,
 }
 
 impl TransactionBody for AnnounceTable<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         tables::add(tx, self.name, self.request.from, &self.request.table).await?;
-        self.peers
+        ExpectedChange::table(self.name, self.request.from)
+            .announce(self.context)
+            .await?;
+        PeerUnits::of(self.context)
             .broadcast(tx, CATALOG_MESSAGE, &table_item(tx, self.name).await?)
             .await?;
         StoredResponse::json(StatusCode::CREATED, self.request)

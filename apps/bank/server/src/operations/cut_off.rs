@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::year_end::is_year_end;
+use crate::catalog::expected::require_arrived;
 use crate::common::business_day::{self, write_open};
 use crate::common::clock::{in_china, now_in_china};
 use crate::common::errors::internal_error;
@@ -49,7 +50,7 @@ pub(crate) struct Taken {
 
 /// A transaction that ends the open business day and opens the next, which starts end-of-day processing. It is rejected
 /// if the server's and the database's clocks disagree, the previous day is still closing, the open day is in the
-/// future, or an import prevents it.
+/// future, or an import prevents it. It is not executed while the unit lacks a catalog change of the next day.
 pub(crate) struct CutOff {
     /// The current date and time in China, according to the bank server's clock.
     pub(crate) now: DateTime,
@@ -79,9 +80,13 @@ impl TransactionBody for CutOff {
             }
             error => internal_error(&error),
         })?;
+
+        // This first check keeps a cut-off that must wait from delaying payments.
+        require_arrived(tx, record.open()).await?;
         write_open(tx, &record).await?;
 
-        // Only now does the transaction hold the lock that excludes a new import.
+        // Only now does the transaction hold the lock that excludes a new import, and a new expected change.
+        require_arrived(tx, record.open()).await?;
         if let Some(row) = tx.query_opt(OPEN_IMPORT, &[&is_year_end(day)]).await? {
             let import: &str = row.try_get(0)?;
             let detail = format!(

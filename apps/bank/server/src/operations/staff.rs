@@ -241,13 +241,17 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     }
 }
 
-/// Builds the messages that carry all of a member credit union's officers and their limits, so that they can be sent to
-/// other units again, for example after a unit was added.
+/// Builds the messages that carry a member credit union, all its officers and their limits, for a unit that lacks them.
 pub(crate) async fn replication_messages(
     tx: &Transaction,
     member: &str,
 ) -> Result<Vec<StaffMessage>, Failure> {
-    let mut all = Vec::new();
+    let (request, revision) = members::existing(tx, member).await?;
+    let mut all = vec![StaffMessage::Member {
+        revision,
+        member: member.to_owned(),
+        request,
+    }];
     for row in tx.query(ALL, &[&member]).await? {
         let change = OfficerChange {
             member: member.to_owned(),

@@ -41,7 +41,7 @@ impl SliceProgress {
 }
 
 /// A text that sorts before all account numbers. `AFTER_ALL` sorts after them.
-const BEFORE_ALL: &str = "";
+pub(crate) const BEFORE_ALL: &str = "";
 const AFTER_ALL: &str = "~";
 
 /// The exclusive lower and the inclusive upper bound of a range of account numbers.

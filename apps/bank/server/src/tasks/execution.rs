@@ -370,7 +370,7 @@ impl Task {
                 AddLaunch {
                     code,
                     request: launch,
-                    peers: peers(),
+                    context,
                 }
                 .run(tx)
                 .await
@@ -379,7 +379,7 @@ impl Task {
                 AnnounceRate {
                     name,
                     request: rate,
-                    peers: peers(),
+                    context,
                 }
                 .run(tx)
                 .await
@@ -388,7 +388,7 @@ impl Task {
                 AnnounceTable {
                     name,
                     request: table,
-                    peers: peers(),
+                    context,
                 }
                 .run(tx)
                 .await

@@ -6,7 +6,6 @@ use jiff::civil::Date;
 use serde_json::{Value, json};
 use tokio_postgres::{Client, Row};
 
-use crate::support::gateway::Faults;
 use crate::support::{World, amount, fresh_key, wait_for};
 
 /// Returns a product code owned by the given one of two units.
@@ -273,6 +272,30 @@ async fn rate_count(admin: &Client, rate: &str) -> i64 {
     admin.query_one(sql, &[&rate]).await.unwrap().get(0)
 }
 
+/// Makes a unit fail to store the values of rates that begin after `day`, so that their messages stay in the outbox.
+async fn hold_rates(admin: &Client, day: Date) {
+    let sql = format!(
+        "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$
+            BEGIN RAISE EXCEPTION 'held' USING ERRCODE = 'lock_not_available'; END $$;
+        CREATE TRIGGER held BEFORE INSERT ON announced_rates
+            FOR EACH ROW WHEN (NEW.first_day > '{day}') EXECUTE FUNCTION hold()"
+    );
+    admin.batch_execute(&sql).await.unwrap();
+}
+
+async fn release_rates(admin: &Client) {
+    let sql = "DROP TRIGGER held ON announced_rates";
+    admin.batch_execute(sql).await.unwrap();
+}
+
+/// Waits until a query returns a row.
+async fn await_row(admin: &Client, sql: &str) {
+    wait_for("the query returns a row", || async {
+        admin.query(sql, &[]).await.unwrap().pop()
+    })
+    .await;
+}
+
 /// Waits for all outbox messages to complete and returns their outcomes.
 async fn outbox_outcomes(admin: &Client) -> Vec<String> {
     wait_for("all messages are settled", || async {
@@ -300,14 +323,12 @@ async fn rates_converge_despite_reordering() {
         world.units[1].postgres.admin().await,
     ];
     publish_rate(&world, &rate, today, "1%").await;
-    republish(&world, &rate).await;
+    world.units[0].bank.add_remote_unit("unit-2", 8192);
+    await_row(&local, "SELECT FROM published_units").await;
     outbox_outcomes(&local).await;
     assert_eq!(rate_count(&remote, &rate).await, 1);
 
-    world.gateway.set_faults(Faults {
-        lose_message: 100,
-        ..Faults::default()
-    });
+    hold_rates(&remote, today).await;
     publish_rate(&world, &rate, today + 1.day(), "2%").await;
     // Delay this message so that the next one overtakes it.
     let aside = "
@@ -319,7 +340,7 @@ async fn rates_converge_despite_reordering() {
         1
     );
     publish_rate(&world, &rate, today + 2.days(), "3%").await;
-    world.gateway.set_faults(Faults::default());
+    release_rates(&remote).await;
     wait_for("the last one is there", || async {
         (rate_count(&remote, &rate).await == 3).then_some(())
     })
@@ -483,9 +504,15 @@ async fn new_unit_receives_current_and_future_rates() {
     assert_eq!(paid().await, "3%");
     later(1).await;
     assert_eq!(paid().await, "4%");
-    // A rate that arrives late applies from the next day, because the old one may have been used today.
+
+    // A rate cannot begin on a day that another unit has opened.
     later(2).await;
-    publish_rate(&world, &rate, today + 10.days(), "5%").await;
+    let passed = json!({"from": today + 11.days(), "rate": "5%"});
+    let refused = world
+        .post(&format!("/v1/rates/{rate}"), &fresh_key(), passed)
+        .await;
+    assert_eq!(refused.brief(), (409, "day.rejected"));
+    publish_rate(&world, &rate, today + 12.days(), "5%").await;
     wait_for("it is known there", || async {
         (rate_count(&late, &rate).await == 5).then_some(())
     })
@@ -493,6 +520,109 @@ async fn new_unit_receives_current_and_future_rates() {
     assert_eq!(paid().await, "4%");
     later(1).await;
     assert_eq!(paid().await, "5%");
+}
+
+/// The path and the body of the second unit's cut-off of `day`.
+fn second_cut_off(world: &World, day: Date) -> (String, Value) {
+    let account = world.gateway.missing_account_of("unit-2");
+    (
+        format!("/v1/accounts/{account}/business-day/cut-off"),
+        json!({"day": day}),
+    )
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn cut_off_waits_for_a_rate_of_the_next_day() {
+    let world = World::new(2).await;
+    world.account(0, 0, 0).await;
+    world.account(1, 0, 0).await;
+    let remote = world.units[1].postgres.admin().await;
+    let rate = rate_of_first();
+    let today = open_day(&world, 0).await;
+    publish_rate(&world, &rate, today, "1%").await;
+    republish(&world, &rate).await;
+    await_row(
+        &remote,
+        &format!("SELECT FROM announced_rates WHERE name = '{rate}'"),
+    )
+    .await;
+
+    // The row of an announcement whose transaction has failed does not stay.
+    let failed = "INSERT INTO expected_changes VALUES (gen_random_uuid(), 'launch', $1, 2, $2)";
+    remote
+        .execute(failed, &[&code_of(0), &(today + 1.day())])
+        .await
+        .unwrap();
+    await_row(
+        &remote,
+        "SELECT WHERE NOT EXISTS (SELECT FROM expected_changes)",
+    )
+    .await;
+
+    hold_rates(&remote, today).await;
+    publish_rate(&world, &rate, today + 1.day(), "2%").await;
+    let (path, body) = second_cut_off(&world, today);
+    let key = fresh_key();
+    let delayed = world.post_once(&path, &key, body.clone()).await;
+    assert_eq!(delayed.status, 503, "{delayed:?}");
+    assert!(delayed.text("detail").contains(&rate), "{delayed:?}");
+    assert_eq!(open_day(&world, 1).await, today);
+
+    release_rates(&remote).await;
+    assert_eq!(world.post(&path, &key, body).await.status, 201);
+    let sql = "SELECT received_on FROM announced_rates WHERE name = $1 AND rate = '2%'";
+    let received_on: Date = remote.query_one(sql, &[&rate]).await.unwrap().get(0);
+    assert_eq!(
+        received_on, today,
+        "the rate applies from its own first day"
+    );
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn added_unit_gets_reference_data_before_its_first_cut_off() {
+    let mut world = World::stopped(2).await;
+    world.units[0].bank.start().await;
+    world.account(0, 0, 0).await;
+    let today = open_day(&world, 0).await;
+    let code = code_of(0);
+    let currency = ["usd", "eur", "gbp", "hkd", "jpy"]
+        .into_iter()
+        .find(|name| slot_of(name.as_bytes()).get() < 8_192)
+        .unwrap();
+    let versions = format!("/v1/products/{code}/versions");
+    let launches = format!("/v1/products/{code}/launches");
+    let exchange = format!("/v1/rates/{currency}/exchange");
+    for (path, body) in [
+        (&versions, product("0.5%")),
+        (&versions, product("0.6%")),
+        (&launches, json!({"version": 1, "from": today})),
+        (&launches, json!({"version": 2, "from": today + 1.day()})),
+        (&exchange, json!({"buying": "7", "selling": "7.1"})),
+    ] {
+        let response = world.post(path, &fresh_key(), body).await;
+        assert_eq!(response.status, 201, "{path}: {response:?}");
+    }
+
+    world.units[1].bank.first_day = Some("2026-01-08");
+    world.units[1].bank.add_remote_unit("unit-1", 0);
+    world.units[1].bank.start().await;
+    let (path, body) = second_cut_off(&world, open_day(&world, 1).await);
+    let key = fresh_key();
+    let delayed = world.post_once(&path, &key, body.clone()).await;
+    assert_eq!(delayed.status, 503, "{delayed:?}");
+
+    world.units[0].bank.add_remote_unit("unit-2", 8192);
+    assert_eq!(world.post(&path, &key, body).await.status, 201);
+    let sql = "
+        SELECT max(first_day), (SELECT count(*) FROM exchange_rates) FROM product_launches WHERE code = $1";
+    let added = world.units[1].postgres.admin().await;
+    let row = added.query_one(sql, &[&code]).await.unwrap();
+    assert_eq!(
+        (row.get::<_, Date>(0), row.get::<_, i64>(1)),
+        (today + 1.day(), 1)
+    );
 }
 
 /// Opens an account of a product.

@@ -457,15 +457,15 @@ async fn republishes_officers_to_new_unit() {
 
     let (unit, slot) = [("unit-1", 0), ("unit-2", 8_192)][later];
     world.units[home].bank.add_remote_unit(unit, slot);
+    wait_for("it has officers, too", || async {
+        (world.get_as(&token_of("gu"), &path).await.status == 200).then_some(())
+    })
+    .await;
     wait_for("the other unit is known", || async {
         let sent = world
             .post("/v1/members/0000/publication", &fresh_key(), json!({}))
             .await;
         (sent.body == json!({"items": 2, "units": 1})).then_some(())
-    })
-    .await;
-    wait_for("it has officers, too", || async {
-        (world.get_as(&token_of("gu"), &path).await.status == 200).then_some(())
     })
     .await;
 }

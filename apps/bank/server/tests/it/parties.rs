@@ -188,6 +188,71 @@ async fn validates_and_masks_unique_documents() {
     assert_eq!(open(&world, &wang).await.status, 201);
 }
 
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn production_requires_kyc_only_for_new_accounts() {
+    let mut world = World::new(1).await;
+    let wang = create_customer(&world, "王小丫").await;
+    let account = open(&world, &wang).await.text("account");
+
+    world.units[0].bank.stop().await;
+    world.units[0].bank.set("is_production", true.into());
+    world.units[0].bank.start().await;
+    assert_eq!(
+        open(&world, &wang).await.brief(),
+        (409, "operation.rejected")
+    );
+
+    let path = format!("/v1/accounts/{account}/deposits");
+    let deposit = json!({"amount": amount(100)});
+    assert_eq!(world.post(&path, &fresh_key(), deposit).await.status, 201);
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn expired_document_of_a_representative_suspends_the_customer() {
+    let world = World::new(1).await;
+    let admin = world.units[0].postgres.admin().await;
+    let ward = create_customer(&world, "王小丫").await;
+    let day = date(2026, 1, 5);
+    let document = json!({"party": {"type": "person", "birth_date": "2015-01-01"}, "valid_from": "2020-01-01",
+        "document": {"type": "passport", "number": "E12345678", "country": "CN"}});
+    let guardian = |from: Date, valid_until: Date| {
+        json!({"kind": "guardian", "from": from, "holder": {"name": "Wang", "birth_date": "1980-01-01",
+            "document": {"type": "passport", "number": "E87654321", "country": "CN"},
+            "valid_from": "2020-01-01", "valid_until": valid_until}})
+    };
+    post(&world, &ward, "documents", document).await;
+    post(&world, &ward, "relations", guardian(day, day)).await;
+    let verified = post(&world, &ward, "state", json!({"step": "verify"})).await;
+    assert_eq!(verified.status, 201, "{verified:?}");
+    open(&world, &ward).await;
+
+    cut_off(&world, day).await;
+    await_closed(&world, day).await;
+    let next = date(2026, 1, 6);
+    let since = admin
+        .query_one("SELECT since FROM kyc_expirations", &[])
+        .await;
+    assert_eq!(since.unwrap().get::<_, Date>(0), next);
+
+    let end_grace = "UPDATE kyc_expirations SET since = since - 90";
+    admin.batch_execute(end_grace).await.unwrap();
+    cut_off(&world, next).await;
+    await_closed(&world, next).await;
+    let resumed = post(&world, &ward, "state", json!({"step": "resume"})).await;
+    assert!(
+        resumed.text("detail").contains("representative"),
+        "{resumed:?}"
+    );
+
+    let ended = post(&world, &ward, "relations/1/end", json!({"until": next})).await;
+    assert_eq!(ended.text("state"), "suspended");
+    let renewal = guardian(date(2026, 1, 7), date(2036, 1, 5));
+    let renewed = post(&world, &ward, "relations", renewal).await;
+    assert_eq!(renewed.text("state"), "active");
+}
+
 /// Runs the first day and the last two days of the 90-day grace period.
 #[tokio::test]
 #[ignore = "extended: starts the bank and PostgreSQL"]

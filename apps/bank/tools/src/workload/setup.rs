@@ -1,7 +1,8 @@
 //! Opens and funds the accounts of a load, evenly across units, and starts the load.
 
 use dujiang_bank_domain::{Currency, Money};
-use dujiang_types::Failure;
+use dujiang_hooks::journal::Outcome;
+use dujiang_types::{Code, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::generator::BankGenerator;
@@ -97,9 +98,35 @@ pub(crate) async fn open_account(
         currency: Currency::CNY,
         limit_minor,
     };
-    Ok(client
-        .require(&format!("{customer}-account"), gateway_index, &request)
-        .await?
-        .account
-        .unwrap_or_default())
+    let mut key = format!("{customer}-account");
+    match client.perform(&key, gateway_index, &request).await? {
+        Outcome::Acknowledged(receipt) => return Ok(receipt.account.unwrap_or_default()),
+        // A bank in production requires KYC.
+        Outcome::Rejected { code, .. } if code == Code::Rejected => {
+            verify(client, gateway_index, customer).await?;
+            key = format!("{customer}-verified-account");
+        }
+        // The request below reports the failure.
+        _ => {}
+    }
+
+    let receipt = client.require(&key, gateway_index, &request).await?;
+    Ok(receipt.account.unwrap_or_default())
+}
+
+async fn verify(client: &Client, gateway_index: usize, customer: &str) -> Result<(), Failure> {
+    let document = Request::AddDocument {
+        customer: customer.to_owned(),
+    };
+    client
+        .require(&format!("{customer}-document"), gateway_index, &document)
+        .await?;
+
+    let verification = Request::VerifyCustomer {
+        customer: customer.to_owned(),
+    };
+    client
+        .require(&format!("{customer}-verify"), gateway_index, &verification)
+        .await
+        .map(drop)
 }

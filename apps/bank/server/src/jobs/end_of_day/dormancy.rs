@@ -13,7 +13,7 @@ use super::kyc_expiry::{self, record_expired};
 use crate::common::rows::parse_account_number;
 use crate::ledger::locking::LockedAccounts;
 use crate::operations::accounts::states::ChangeAccountState;
-use crate::subledgers::slice::{Bounds, SliceProgress};
+use crate::subledgers::slice::{BEFORE_ALL, Bounds, SliceProgress};
 use crate::tasks::journaling::{self, Initiator};
 use crate::tasks::task::Task;
 
@@ -77,6 +77,10 @@ pub(crate) async fn process_slice(
     size: usize,
 ) -> Result<SliceProgress, Failure> {
     record_expired(tx, day).await?;
+    // Only the first slice of the first range has no lower bound.
+    if after == BEFORE_ALL {
+        kyc_expiry::record_expired_representatives(tx, day).await?;
+    }
 
     let examined = i64::try_from(size * EXAMINED_FACTOR).unwrap_or(i64::MAX);
     let horizon = match tx.query_opt(HORIZON, &[after, through, &examined]).await? {

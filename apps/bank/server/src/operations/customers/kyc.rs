@@ -152,7 +152,9 @@ impl TransactionBody for AddIdentityDocument<'_> {
             &[&self.customer, &details, valid_from, valid_until],
         )
         .await?;
-        if valid_until.is_none_or(|until| until >= today) {
+        if valid_until.is_none_or(|until| until >= today)
+            && !record.has_expired_representative(today)
+        {
             clear_expiry(tx, self.customer).await?;
         }
 
@@ -250,6 +252,7 @@ impl TransactionBody for AddRelation<'_> {
         )
         .await?;
 
+        clear_expiry_if_complete(tx, self.customer, today).await?;
         party_response(tx, self.customer, today).await
     }
 }
@@ -277,6 +280,7 @@ impl TransactionBody for EndRelation<'_> {
             ));
         }
 
+        clear_expiry_if_complete(tx, self.customer, today).await?;
         party_response(tx, self.customer, today).await
     }
 }
@@ -401,9 +405,23 @@ pub(crate) struct RelationRequest {
     pub(crate) until: Option<Date>,
 }
 
-/// Ends the grace period that began when a customer's last identity document expired, after a valid document was added.
+/// Ends the grace period or the automatic suspension, if a change of the customer's relations has met all requirements.
+async fn clear_expiry_if_complete(
+    tx: &Transaction,
+    customer: &str,
+    today: Date,
+) -> Result<(), Failure> {
+    let record = KycRecord::read(tx, customer, today).await?;
+    if record.missing_requirements(today).is_empty() {
+        clear_expiry(tx, customer).await?;
+    }
+
+    Ok(())
+}
+
+/// Ends the grace period that began when an identity document expired, after a valid document was added.
 /// A customer who was suspended automatically for that expiry is resumed, if all other requirements are met.
-pub(crate) async fn clear_expiry(tx: &Transaction, customer: &str) -> Result<(), Failure> {
+async fn clear_expiry(tx: &Transaction, customer: &str) -> Result<(), Failure> {
     let row = tx.query_opt(CLEAR_EXPIRY, &[&customer]).await?;
     if !row
         .map(|row| row.try_get("suspended"))

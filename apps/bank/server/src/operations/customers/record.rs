@@ -99,8 +99,34 @@ impl KycRecord {
     }
 
     pub(super) fn missing_requirements(&self, today: Date) -> Vec<KycGap> {
-        self.party.as_ref().map_or_else(Vec::new, |(party, _)| {
-            kyc_gaps(party, &self.relations(), today)
+        let Some((party, _)) = &self.party else {
+            return Vec::new();
+        };
+
+        let mut missing = kyc_gaps(party, &self.relations(), today);
+        if self.has_expired_representative(today) {
+            missing.push(KycGap::RepresentativeDocument);
+        }
+
+        missing
+    }
+
+    /// Whether the identity document of a person who represents the customer today has expired. The nightly check uses
+    /// the SQL function of the same name.
+    pub(super) fn has_expired_representative(&self, today: Date) -> bool {
+        let is_adult = self
+            .party
+            .as_ref()
+            .is_some_and(|(party, _)| party.has_legal_capacity(today));
+        self.relations.iter().any(|held| {
+            let represents = match held.relation.kind {
+                RelationKind::BeneficialOwner { .. } => false,
+                RelationKind::Guardian => !is_adult,
+                RelationKind::LegalRepresentative | RelationKind::AuthorisedSignatory => true,
+            };
+            represents
+                && held.relation.is_effective_on(today)
+                && held.person.valid_until.is_some_and(|until| until < today)
         })
     }
 }

@@ -17,7 +17,7 @@ pub(crate) const EXCHANGE_RATE_MESSAGE: &str = "exchange_rate";
 const LIST_MAX: i64 = 100;
 
 /// Takes the lock that serializes announcements of exchange rates, until the transaction ends.
-const LOCK: &str = "SELECT pg_advisory_xact_lock(1684826988, 6)";
+pub(crate) const LOCK_EXCHANGE_RATES: &str = "SELECT pg_advisory_xact_lock(1684826988, 6)";
 /// Selects the effective time of a new rate of the currency `$2`: `$1`, or now if `$1` is null. Returns no row if that
 /// time is in the past, or if another rate of the currency has that time.
 const BEGINS: &str = "
@@ -31,6 +31,10 @@ const ADD: &str = "
 const NOW: &str = "
     SELECT since, buying, selling FROM exchange_rates
     WHERE currency = $1 AND since <= clock_timestamp() ORDER BY since DESC LIMIT 1";
+/// Selects the rate of the currency `$1` that is in force, and all later rates.
+const FROM_NOW: &str = "
+    SELECT since, buying, selling FROM exchange_rates WHERE currency = $1 AND since >= coalesce(
+        (SELECT max(since) FROM exchange_rates WHERE currency = $1 AND since <= now()), '-infinity')";
 const LIST: &str = "
     SELECT since, buying, selling FROM exchange_rates WHERE currency = $1 ORDER BY since DESC LIMIT $2";
 
@@ -162,7 +166,7 @@ impl TransactionBody for AnnounceExchangeRate<'_> {
 
         // Clamp to the range that PostgreSQL can represent.
         let from = from.map(|from| from.max(Timestamp::UNIX_EPOCH));
-        tx.query(LOCK, &[]).await?;
+        tx.query(LOCK_EXCHANGE_RATES, &[]).await?;
 
         let row = tx.query_opt(BEGINS, &[&from, &currency.code()]).await?;
         let detail =
@@ -180,6 +184,22 @@ impl TransactionBody for AnnounceExchangeRate<'_> {
 
         StoredResponse::json(StatusCode::CREATED, &rate)
     }
+}
+
+/// Sends the currency's rate that is in force, and all later rates, to units that lack them.
+pub(crate) async fn publish(
+    tx: &Transaction,
+    currency: Currency,
+    peers: &PeerUnits,
+) -> Result<(), Failure> {
+    for row in tx.query(FROM_NOW, &[&currency.code()]).await? {
+        let rate = ExchangeRate::from_row(&row)?;
+        peers
+            .broadcast(tx, EXCHANGE_RATE_MESSAGE, &RateMessage { currency, rate })
+            .await?;
+    }
+
+    Ok(())
 }
 
 async fn add(tx: &Transaction, currency: Currency, rate: ExchangeRate) -> Result<(), Failure> {

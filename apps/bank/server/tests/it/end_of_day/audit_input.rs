@@ -121,6 +121,7 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
             (Some(principal_minor), _) => Product::Loan(loan(principal_minor)),
             (None, Some(held)) => Product::Time(time_deposit(&held)),
             (None, None) => Product::Deposit(Deposit {
+                later_terms: [].into(),
                 carried_minor: 0,
                 overdraft_accrued: "113203".into(),
                 accrued: "223101".into(),
@@ -426,6 +427,47 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
     let (_, output) = world.units[0].bank.audit().await;
     assert_eq!(
         output["unit-1"]["counts"]["time_deposit.interest"], 1,
+        "{output}"
+    );
+}
+
+/// The rate, the day count, the tax and the settlement day all change in the middle of a period.
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn audits_accounts_whose_terms_have_changed() {
+    let world = World::new(1).await;
+    let admin = world.units[0].postgres.admin().await;
+    let code = "personal-current.changing";
+    let version = |rate: &str, day_count: &str, settles_on: u8, tax: Value| {
+        json!({"name": "Changing", "currency": "CNY", "version_policy": {"kind": "day", "fees": "day", "limits": "day"},
+            "kind": {"type": "current", "interest": {"rate": {"single": {"fixed": rate}}, "fixing": "each_day",
+                "day_count": day_count, "settlement": {"monthly": {"day": settles_on}}, "compounds": true, "tax": tax}}})
+    };
+    let submit = async |path: &str, body: Value| {
+        let response = world.post(path, &fresh_key(), body).await;
+        assert_eq!(response.status, 201, "{path}: {response:?}");
+    };
+    let versions = format!("/v1/products/{code}/versions");
+    let launches = format!("/v1/products/{code}/launches");
+    let sibling = world.account(0, 0, 0).await;
+    submit(&versions, version("3.6%", "ACT/360", 20, Value::Null)).await;
+    submit(&launches, json!({"version": 1, "from": "2026-01-05"})).await;
+
+    let request = json!({"currency": "CNY", "product": code});
+    let account = crate::exchange::open_sibling(&world, &sibling, request).await;
+    let second = version("7.3%", "ACT/365F", 8, json!({"fixed": "20%"}));
+    let deposits = format!("/v1/accounts/{account}/deposits");
+    submit(&deposits, json!({"amount": amount(1_000_000)})).await;
+    submit(&versions, second).await;
+    submit(&launches, json!({"version": 2, "from": "2026-01-07"})).await;
+    until_open(&world, &admin, date(2026, 1, 10)).await;
+
+    // Two days at 1.00 yuan without tax, and two days at 2.00 yuan less 20 %.
+    assert_eq!(world.balance(&account).await, 1_000_520);
+    let (exit_code, output) = world.units[0].bank.audit().await;
+    assert_eq!(
+        (exit_code, &output["unit-1"]["skipped"]),
+        (Some(0), &json!({})),
         "{output}"
     );
 }

@@ -145,7 +145,12 @@ async fn close(world: &World, day: i8) -> Value {
     await_closed(world, date(2026, 1, day)).await;
 
     let (code, mut reports) = world.units[0].bank.audit().await;
-    assert_eq!(code, Some(0), "day {day}: {reports}");
+    let is_complete = reports["unit-1"]["skipped"] == json!({});
+    assert_eq!(
+        code,
+        Some(if is_complete { 0 } else { 3 }),
+        "day {day}: {reports}"
+    );
     reports["unit-1"].take()
 }
 
@@ -169,7 +174,8 @@ async fn keeps_restrictions_and_arrears_across_an_end_of_day() {
     };
     import.load().await;
 
-    close(&world, 5).await;
+    let report = close(&world, 5).await;
+    assert_ne!(report["skipped"], json!({}), "the import is not live");
     import.reconcile().await;
     assert_eq!(
         import.set_state("held").await,

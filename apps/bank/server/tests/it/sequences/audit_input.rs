@@ -196,6 +196,7 @@ fn servicing(model: &Model) -> Servicing {
 
 fn current_account() -> Product {
     Product::Deposit(Deposit {
+        later_terms: [].into(),
         accrued: "223101".into(),
         overdraft_accrued: "113203".into(),
         carried_minor: 0,

@@ -158,6 +158,7 @@ fn account(world: &World, deposit: &world::Deposit) -> Account {
         },
         principal: world.principal(&deposit.account_ref).to_string(),
         product: Product::Deposit(Deposit {
+            later_terms: [].into(),
             carried_minor: 0,
             overdraft_accrued: "113203".into(),
             accrued: accrued.into(),
