@@ -174,7 +174,7 @@ spec: { description: BusyBox with a web server on port 80 }
 ---
 kind: Zone
 metadata: { name: dev-test }
-spec: { approval: false, flavors: [small, medium], images: [busybox], retention_hours: 1 }
+spec: { approval: false, flavors: [small, medium], images: [busybox] }
 ---
 kind: Zone
 metadata: { name: dmz }

@@ -63,13 +63,17 @@ async fn durable_cache_outlives_its_hosts_until_it_is_purged() {
         .await;
     assert!(!status(&server.app().unguarded_snapshot()).meets(REPLICATED));
 
+    // The cache runs until its final backup, which needs a repository.
     delete_web(&server).await;
+    hosts.tick(&server).await;
+    fake_hosts::add_repository(&server, &server.files).await;
     hosts
         .until(&server, "stopped", &|resources| {
             !status(resources).meets(READY)
         })
         .await;
     let retained = server.get(CACHE).await;
+    assert_eq!(retained["status"]["backups"].as_array().unwrap().len(), 1);
     assert_eq!(billed(&server).await, 0);
 
     set_retention(&server, 0).await;

@@ -1,6 +1,8 @@
 //! The backups of a durable cache, on fake hosts.
 
 use async_trait::async_trait;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::storage::cache::{CacheStatus, DurableCacheSpec, READY};
 use dujiang_assignment::Work;
@@ -9,7 +11,7 @@ use dujiang_harness::server::TestServer;
 use dujiang_harness::tenants::id;
 use serde_json::{Value, json};
 
-use super::platform::{PROD, Platform, caller, path};
+use super::platform::{DEV, PROD, Platform, caller, path};
 use crate::workflows::faults::{Case, cases};
 
 cases! { setup:
@@ -154,4 +156,39 @@ async fn cache_stays_locked_until_a_restore_completes() {
         OperationState::Succeeded
     );
     case.until_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_cache_gets_a_final_backup_which_a_successor_restores() {
+    let case = CacheCase {
+        is_restore: true,
+        platform: Box::pin(Platform::start(DEV)).await,
+        application: id(&format!("{DEV}/web")),
+        earlier_count: 0,
+    };
+    let Platform { hosts, server, .. } = &case.platform;
+    let web = path("applications", DEV, "web");
+    let mut document = caller(&json!({}));
+    document["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
+    server.put(&web, &document).await;
+    case.until_ready().await;
+    assert!(case.status().backups.is_empty());
+
+    // The zone keeps a deleted application for no hours.
+    let deletion = server.request(reqwest::Method::DELETE, &format!("{web}&cascade=true"));
+    assert!(deletion.send().await.unwrap().status().is_success());
+    case.platform
+        .until("purged", &|cache| {
+            cache.get::<ApplicationSpec>(&case.application).is_none()
+        })
+        .await;
+    let resources = server.app().unguarded_snapshot();
+    let record = resources.list::<FinalBackupSpec>().next().unwrap();
+
+    server.put(&web, &document).await;
+    case.until_ready().await;
+    let params = json!({"application": case.application, "backup": record.name()});
+    hosts.run(server, "restore-cache", params).await;
+    assert_eq!(case.count(), 1);
 }

@@ -9,6 +9,7 @@ use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec};
+use dujiang_api::storage::cache::{BackupCache, DurableCacheSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
@@ -17,7 +18,8 @@ use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::{BackupDatabase, RotateCredentials};
-use dujiang_types::{AppId, ObjectMeta, UnitId};
+use dujiang_types::version::Feature;
+use dujiang_types::{AppId, Epoch, ObjectMeta, UnitId};
 use jiff::SignedDuration;
 
 use crate::volumes::task::is_bucket;
@@ -75,6 +77,7 @@ impl Controller for FinalBackups {
             is_complete &= finalize(cluster, application, unit).await?;
         }
         is_complete &= back_up_files(cluster, application).await?;
+        is_complete &= back_up_cache(cluster, application).await?;
         if !is_complete {
             return Ok(Action::RequeueAfter(POLL_INTERVAL));
         }
@@ -134,6 +137,33 @@ async fn back_up_files(cluster: &Cluster, application: &Application) -> ApiResul
         skip_bucket,
     });
     let summary = format!("final backup of {}", application.name());
+    ensure(cluster, &application.metadata, backup, &summary).await
+}
+
+/// Starts the final backup of a deleted application's durable cache. Returns `true` when no backup is missing.
+async fn back_up_cache(cluster: &Cluster, application: &Application) -> ApiResult<bool> {
+    let resources = cluster.unguarded_snapshot();
+    let cache = resources.get::<DurableCacheSpec>(application.id());
+
+    // A cache has no data before its first primary, and no usable data after an interrupted restore.
+    let has_data =
+        cache.is_some_and(|cache| cache.status.epoch > Epoch(0) && !cache.status.is_incomplete);
+    if !has_data || !application.spec.has_durable_cache() {
+        return Ok(true);
+    }
+    if cluster.check_feature(Feature::CacheBackup).is_err()
+        || !has_repository(cluster, DEFAULT_REPOSITORY)
+    {
+        return Ok(false);
+    }
+
+    let backup = OperationSpec::new(&BackupCache {
+        application: AppId::new(application.id()).map_err(ApiError::internal)?,
+    });
+    let summary = format!(
+        "final backup of the durable cache of {}",
+        application.name()
+    );
     ensure(cluster, &application.metadata, backup, &summary).await
 }
 

@@ -302,21 +302,27 @@ impl Catalog {
         for id in ids {
             let application = self.cache.applications.get(id);
             let runs = application.is_some_and(|application| application.runs_on(host));
+            let has_processes =
+                application.is_some_and(|application| application.has_processes_on(host));
 
             // A replica needs its application's hooks, even while the application has no instances on this host.
-            let record = if runs || with_replicas.contains(id) {
+            let record = if has_processes || with_replicas.contains(id) {
                 application
             } else {
                 None
             };
-            let (config, secret, durable) = if runs {
+            let (config, secret) = if runs {
                 (
                     self.cache.get::<ConfigSpec>(id.as_str()),
                     self.cache.get::<SecretSpec>(id.as_str()),
-                    self.cache.caches.get(id),
                 )
             } else {
-                (None, None, None)
+                (None, None)
+            };
+            let durable = if has_processes {
+                self.cache.caches.get(id)
+            } else {
+                None
             };
             let shared = match application {
                 Some(application) if runs => {

@@ -254,6 +254,16 @@ impl Assignment {
             .filter(move |(_, application)| application.runs_on(host))
     }
 
+    /// [`Self::applications_on`], and the deleted applications whose durable cache still runs on `host`.
+    pub fn applications_with_processes_on(
+        &self,
+        host: &HostId,
+    ) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
+        self.applications
+            .iter()
+            .filter(move |(_, application)| application.has_processes_on(host))
+    }
+
     /// All units of `application`, an application of this host, including the units that have no replica on the host.
     pub fn units_of(
         &self,

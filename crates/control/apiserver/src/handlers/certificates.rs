@@ -136,7 +136,7 @@ pub(super) async fn keyring(
     for application in cache
         .applications
         .values()
-        .filter(|application| application.runs_on(&host))
+        .filter(|application| application.has_processes_on(&host))
     {
         let key = ApplicationKeys::of(&secret, &application.metadata);
         keys.application_keys
@@ -201,7 +201,11 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
             let cache = app.unguarded_snapshot();
             let application = name.subject().and_then(|name| AppId::new(name).ok());
             match application.and_then(|name| cache.applications.get(&name)) {
-                Some(application) if name.host().is_some_and(|host| application.runs_on(host)) => {
+                Some(application)
+                    if name
+                        .host()
+                        .is_some_and(|host| application.has_processes_on(host)) =>
+                {
                     Ok(name.clone().with_uid(&application.metadata.uid))
                 }
                 _ => deny("the application does not run on this host"),

@@ -4,6 +4,7 @@ use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::service::ServiceSpec;
 use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, DynKind, Kind as _};
@@ -102,6 +103,7 @@ fn needs_final_backup(document: &Document, parts: &[&Document]) -> bool {
         || parts.iter().any(|part| {
             has_files(part)
                 || part.kind == UnitSpec::KIND
+                || part.kind == DurableCacheSpec::KIND
                 || document.kind == ServiceSpec::KIND && has_script(part)
         })
 }

@@ -14,7 +14,7 @@ use dujiang_assignment::member_task::{MemberAction, MemberTask};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::deletion::{final_backups, require_live};
+use dujiang_control_core::deletion::{awaits_final_backup, final_backups, require_live};
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_databases::file_backups::{self, BACKUPS_MAX};
@@ -65,7 +65,13 @@ impl Workflow for BackupCacheWorkflow {
         operation: &mut Operation,
         state: &mut BackupState,
     ) -> ApiResult<Progress> {
-        let cache = require_cache(&ctx.cluster, &params.application).await?;
+        let id = params.application.as_str();
+        let application = ctx.cluster.require::<ApplicationSpec>(id).await?;
+        if !awaits_final_backup(&application.metadata) {
+            require_live(&application.metadata)?;
+        }
+
+        let cache = stored_cache(&ctx.cluster, &params.application).await?;
         match step {
             BackupStep::BackUp => back_up(ctx, cache, operation, state).await,
             BackupStep::Expire => expire(&ctx.cluster, &cache, operation, state).await,
@@ -139,7 +145,10 @@ impl Workflow for RestoreCacheWorkflow {
 async fn require_cache(cluster: &Cluster, id: &AppId) -> ApiResult<Cache> {
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     require_live(&application.metadata)?;
+    stored_cache(cluster, id).await
+}
 
+async fn stored_cache(cluster: &Cluster, id: &AppId) -> ApiResult<Cache> {
     let cache = cluster
         .resources
         .get::<DurableCacheSpec>(id.as_str())

@@ -307,6 +307,21 @@ impl Application {
     pub fn runs_on(&self, host: &HostId) -> bool {
         self.is_active() && self.status.placement.contains_key(host)
     }
+
+    /// Whether the application's cache runs. The durable cache of a deleted application runs until the final backups
+    /// are complete, even if the application was suspended.
+    pub fn runs_cache(&self) -> bool {
+        let finalizers = &self.metadata.finalizers;
+        let awaits_backup = self.metadata.deleted_at.is_some()
+            && finalizers.contains(crate::deletion::FINAL_BACKUP_FINALIZER);
+
+        self.is_active() || (awaits_backup && self.spec.has_durable_cache())
+    }
+
+    /// Whether `host` runs the application's instances or its cache, and so needs the application's key and certificate.
+    pub fn has_processes_on(&self, host: &HostId) -> bool {
+        self.runs_cache() && self.status.placement.contains_key(host)
+    }
 }
 
 impl ApplicationSpec {

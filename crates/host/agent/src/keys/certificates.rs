@@ -269,7 +269,7 @@ impl CertificateManager {
             required.insert(own(Role::DmzGateway));
         }
 
-        let local = resources.applications_on(&self.host);
+        let local = resources.applications_with_processes_on(&self.host);
         required.extend(local.map(|(id, application)| {
             SpiffeId::application(&self.platform, &self.dc, id)
                 .on(&self.host)

@@ -142,11 +142,13 @@ pub(crate) fn has_current_versions(keyring: &Keyring, resources: &ResourceCache)
 
 /// Whether the keyring has the keys of the host's applications, and the passwords of its replicas and sidecars.
 fn is_complete(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> bool {
-    let has_keys = resources.applications_on(host).all(|(_, application)| {
-        keyring
-            .application_keys(&application.metadata.uid)
-            .is_some()
-    });
+    let has_keys = resources
+        .applications_with_processes_on(host)
+        .all(|(_, application)| {
+            keyring
+                .application_keys(&application.metadata.uid)
+                .is_some()
+        });
     let covers_replicas = resources
         .units_on(host)
         .all(|(name, _)| keyring.covers(name));
@@ -176,7 +178,7 @@ fn has_surplus(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> b
 
     let runs = |uid: &String| {
         resources
-            .applications_on(host)
+            .applications_with_processes_on(host)
             .any(|(_, application)| application.metadata.uid == *uid)
     };
     let uses = |name| {

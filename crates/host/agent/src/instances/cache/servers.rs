@@ -74,7 +74,8 @@ impl Caches {
 
     pub(crate) async fn apply(&mut self, view: &HostView<'_>) {
         let servers: Vec<LocalCache> = view
-            .applications()
+            .resources
+            .applications_with_processes_on(&view.options.host)
             .filter(|(_, application)| !view.outages.contains(application.scope()))
             .filter_map(|(id, application)| LocalCache::of(view, id, application))
             .collect();
