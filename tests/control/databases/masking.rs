@@ -122,3 +122,28 @@ async fn only_an_administrator_with_approval_changes_the_rules() {
         assert_eq!(status, expected, "{role}: {body}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn export_stays_out_of_dev_test_after_its_operation_is_archived() {
+    let (server, hosts) = start().await;
+    let export = request(
+        &server,
+        "prod",
+        "export-database",
+        json!({"database": "web"}),
+    )
+    .await;
+    approve_as_another(&server, export).await;
+    let export = outcome(&server, &hosts, "export-database").await;
+    assert_eq!(export.status.state, OperationState::Succeeded);
+
+    let removal = dujiang_store::Txn::new().delete(export.key());
+    server.app().commit(removal).await.unwrap();
+    server.settle().await;
+
+    let params = json!({"database": "web", "sha256": export.status.result.unwrap()["sha256"]});
+    let refusal = request(&server, "dev", "import-dump", params).await;
+    let refusal = refusal.text().await.unwrap();
+    assert!(refusal.contains("is not masked"), "{refusal}");
+}

@@ -9,14 +9,15 @@ use dujiang_api::Object;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::operation::OperationSpec;
-use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::router::Routes;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_database::command::Command;
 use dujiang_database::import::ExportDatabase;
 use dujiang_database::masking::{Masking, MaskingCoverage, MaskingPolicySpec, Table, coverage};
 use dujiang_service::routes;
+use dujiang_store::Txn;
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Revision, Scope};
 use futures_util::future::try_join_all;
@@ -99,18 +100,43 @@ fn is_required(cache: &ResourceCache, from: &Scope, to: &Scope) -> bool {
     cache.is_in_zone(to, DEV_TEST) && !cache.is_in_zone(from, DEV_TEST)
 }
 
-/// Refuses to import a dump into the dev/test zone if a recent export from another zone has produced that dump. This
+/// The store key that marks the dump with this SHA-256 as an export from outside the dev/test zone. The key is never
+/// removed, because the file outlives the export's operation and its environment.
+fn export_key(sha256: &str) -> String {
+    format!("unmasked-exports/{sha256}")
+}
+
+/// Adds to `txn` the record by which [`check_dump`] recognizes a dump that was exported from the environment `from`.
+pub(crate) fn record_export(
+    cache: &ResourceCache,
+    sha256: &str,
+    from: &Scope,
+    txn: &mut Txn,
+) -> ApiResult<()> {
+    if !cache.is_in_zone(from, DEV_TEST) {
+        *txn = std::mem::take(txn).put(export_key(sha256), codec::encode(from)?);
+    }
+    Ok(())
+}
+
+/// Refuses to import a dump into the dev/test zone if an export from another zone has produced that dump. This
 /// prevents only accidents. The holder of a dump can edit the dump, so the approval of the export protects the data.
-pub(crate) fn check_dump(cache: &ResourceCache, sha256: &str, to: &Scope) -> ApiResult<()> {
-    let is_unmasked = cache.list::<OperationSpec>().any(|operation| {
-        operation.spec.is::<ExportDatabase>()
-            && operation
-                .status
-                .result
-                .as_ref()
-                .is_some_and(|report| report["sha256"] == sha256)
-            && is_required(cache, operation.scope(), to)
-    });
+pub(crate) async fn check_dump(cluster: &Cluster, sha256: &str, to: &Scope) -> ApiResult<()> {
+    let cache = cluster.unguarded_snapshot();
+    let is_recorded =
+        cache.is_in_zone(to, DEV_TEST) && cluster.store().get(&export_key(sha256)).await?.is_some();
+
+    // An export of version 0.2 has no record but its operation.
+    let is_unmasked = is_recorded
+        || cache.list::<OperationSpec>().any(|operation| {
+            operation.spec.is::<ExportDatabase>()
+                && operation
+                    .status
+                    .result
+                    .as_ref()
+                    .is_some_and(|report| report["sha256"] == sha256)
+                && is_required(&cache, operation.scope(), to)
+        });
     if is_unmasked {
         return Err(rejected(
             "this dump was exported from another zone, and is not masked; copy the data with `dujiang app restore --into`",

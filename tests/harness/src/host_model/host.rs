@@ -458,7 +458,10 @@ impl HostState {
             }
             Work::Volume(task) => super::storage::run_volume_task(task, &world.state()),
             Work::Member(request) => run_member_task(request, task.id(), &world.state()),
-            Work::Dump(_) => Ok(json!(DumpReport::default())),
+            Work::Dump(_) => Ok(json!(DumpReport {
+                sha256: "e".repeat(64),
+                ..DumpReport::default()
+            })),
             Work::Preflight(_) => Ok(json!(Findings {
                 certificates: Vec::new(),
                 test_promotion: None

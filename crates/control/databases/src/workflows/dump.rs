@@ -55,7 +55,7 @@ impl Workflow for ImportDumpWorkflow {
             .cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
-        crate::masking::check_dump(&ctx.cluster.unguarded_snapshot(), sha256, unit.scope())?;
+        crate::masking::check_dump(&ctx.cluster, sha256, unit.scope()).await?;
 
         let unit = import_target(&ctx.cluster, &params.database).await?;
         for name in &params.extensions {
@@ -137,7 +137,12 @@ impl Workflow for ExportWorkflow {
         operation: &mut Operation,
         state: &mut Option<DumpReport>,
     ) -> ApiResult<Progress> {
-        transfer(&ctx.cluster, operation, &params.database, None, state).await
+        let progress = transfer(&ctx.cluster, operation, &params.database, None, state).await?;
+        if let Some(report) = state {
+            let cache = ctx.cluster.unguarded_snapshot();
+            crate::masking::record_export(&cache, &report.sha256, operation.scope(), &mut ctx.txn)?;
+        }
+        Ok(progress)
     }
 }
 
