@@ -1,5 +1,20 @@
 package standard
 
+new_tables contains statement.table if {
+	some statement in input.statements
+	statement.kind == "create_table"
+	not "if_not_exists" in statement.clauses
+}
+
+violations contains {"message": sprintf("%s is scanned while it is locked, unless a validated check implies the bounds of the partition", [partition]), "line": statement.line} if {
+	some statement in input.statements
+	statement.kind == "alter_table"
+	"attach_partition" in statement.actions
+	some partition in statement.objects
+	partition != statement.table
+	not partition in new_tables
+}
+
 violations contains {"message": sprintf("the constraint is validated while %s is locked", [statement.table]), "line": statement.line} if {
 	some statement in input.statements
 	statement.is_new_table == false

@@ -1,12 +1,5 @@
 package standard
 
-constrained_domains contains statement.table if {
-	some statement in input.statements
-	statement.kind == "create_domain"
-	some clause in ["check_constraint", "not_null_constraint"]
-	clause in statement.clauses
-}
-
 serial_types := {
 	"bigserial", "serial", "serial2", "serial4", "serial8", "smallserial",
 }
@@ -24,7 +17,7 @@ violations contains {"message": sprintf("a column of type %s rewrites %s while i
 	statement.is_new_table == false
 	"add_column" in statement.actions
 	some column in statement.columns
-	column.type in (serial_types | constrained_domains)
+	column.type in (serial_types | {name | some name in statement.constrained_domains})
 }
 
 violations contains {"message": sprintf("%s can rewrite %s while it is locked", [replace(action, "_", " "), statement.table]), "line": statement.line} if {

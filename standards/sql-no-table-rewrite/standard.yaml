@@ -1,4 +1,4 @@
-version: 1
+version: 2
 level: must
 category: data
 scope: Migration

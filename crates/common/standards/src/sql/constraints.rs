@@ -4,7 +4,7 @@
 //! `SET NOT NULL` scans the table unless a validated `CHECK (column IS NOT NULL)` exists (PostgreSQL manual, "ALTER
 //! TABLE"). Only the earlier migrations show which case applies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use squawk_syntax::{SyntaxKind, SyntaxNode};
@@ -61,11 +61,16 @@ struct DroppedConstraint {
 pub(super) struct ConstraintFacts {
     dropped_constraints: Vec<DroppedConstraint>,
     unproven_not_null: Vec<String>,
+    constrained_domains: Vec<String>,
 }
 
-/// The constraints that the migrations of one database have created so far, by table.
+/// The constraints that the migrations of one database have created so far, by table and by domain.
 #[derive(Debug, Default)]
-pub(crate) struct Constraints(BTreeMap<String, Vec<Constraint>>);
+pub(crate) struct Constraints {
+    tables: BTreeMap<String, Vec<Constraint>>,
+    /// The domains that have had a constraint, and the domains over such a domain.
+    domains: BTreeSet<String>,
+}
 
 impl Constraints {
     /// Updates the tracked table constraints with the next SQL statement of a migration. Returns what rules need to
@@ -73,26 +78,69 @@ impl Constraints {
     /// which forces a table scan.
     pub(super) fn run(&mut self, statement: &Statement, node: &SyntaxNode) -> ConstraintFacts {
         match statement.kind.as_str() {
-            "alter_table" => return self.alter(statement, node),
+            "alter_table" => {
+                return ConstraintFacts {
+                    constrained_domains: self.constrained_types(statement),
+                    ..self.alter(statement, node)
+                };
+            }
+            "alter_domain" | "create_domain" => self.track_domain(statement, node),
+            "drop_domain" => {
+                for name in &statement.targets {
+                    self.domains.remove(name.short());
+                }
+            }
             "create_table" if !statement.clauses.contains("if_not_exists") => {
-                self.0
+                self.tables
                     .insert(statement.table.clone(), defined(node, &statement.table));
             }
             "drop_table" => {
                 for name in &statement.targets {
-                    self.0.remove(name.short());
+                    self.tables.remove(name.short());
                 }
             }
-            "drop_schema" | "rollback" => self.0.clear(),
+            "drop_schema" | "rollback" => self.tables.clear(),
             _ => {}
         }
 
         ConstraintFacts::default()
     }
 
+    /// The types of the statement's columns that are domains with a constraint.
+    fn constrained_types(&self, statement: &Statement) -> Vec<String> {
+        let types = statement.column_types();
+        types
+            .filter(|name| self.domains.contains(*name))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    fn track_domain(&mut self, statement: &Statement, node: &SyntaxNode) {
+        let name = &statement.table;
+        let has_constraint = ["check_constraint", "not_null_constraint", "set_not_null"]
+            .iter()
+            .any(|clause| statement.clauses.contains(*clause));
+        if has_constraint || !self.constrained_types(statement).is_empty() {
+            self.domains.insert(name.clone());
+        }
+
+        let sql = text(node);
+        let (schema, own_name) = name.split_at(name.rfind('.').map_or(0, |dot| dot + 1));
+        let words: Vec<&str> = sql.trim_end_matches([';', ' ']).split(' ').collect();
+        let new_name = match words[..] {
+            [.., "rename", "to", new] => format!("{schema}{new}"),
+            [.., "set", "schema", "public"] => own_name.to_owned(),
+            [.., "set", "schema", new] => format!("{new}.{own_name}"),
+            _ => return,
+        };
+        if self.domains.remove(name) {
+            self.domains.insert(new_name);
+        }
+    }
+
     fn alter(&mut self, statement: &Statement, node: &SyntaxNode) -> ConstraintFacts {
         let mut table = statement.table.clone();
-        let mut constraints = self.0.remove(&table).unwrap_or_default();
+        let mut constraints = self.tables.remove(&table).unwrap_or_default();
         let added = defined(node, &table);
         let mut facts = ConstraintFacts::default();
 
@@ -123,7 +171,7 @@ impl Constraints {
         }
 
         if !statement.clauses.contains("set_schema") {
-            self.0.insert(table, constraints);
+            self.tables.insert(table, constraints);
         }
         facts
     }

@@ -113,6 +113,11 @@ impl Statement {
         }
     }
 
+    /// The types of the columns that the statement creates or changes, or the base type of a new domain.
+    pub(super) fn column_types(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| column.type_name.as_str())
+    }
+
     /// Whether the statement takes a lock on its targets that conflicts with writes (PostgreSQL manual, "Table-Level
     /// Locks").
     pub(super) fn locks_targets(&self) -> bool {

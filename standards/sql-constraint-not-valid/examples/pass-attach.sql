@@ -1,0 +1,2 @@
+CREATE TABLE new_orders (LIKE orders);
+ALTER TABLE orders ATTACH PARTITION new_orders FOR VALUES FROM (100) TO (200);
