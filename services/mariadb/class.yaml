@@ -10,6 +10,7 @@ spec:
   files:
     - accounts.py
     - backup.py
+    - ballot.py
     - damage.py
     - dump_import.py
     - dump_reader.py

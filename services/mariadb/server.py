@@ -142,7 +142,7 @@ def cluster_options(term):
         f"ist.recv_bind={ADDRESS}",
         "gcache.size=64M",
         "gcache.page_size=16M",
-        # Only election.py creates a primary component.
+        # Only the election creates a primary component.
         "pc.recovery=false",
         # A transaction that one member has committed stays, even if both other members fail to apply it.
         "gcs.vote_policy=1",

@@ -13,6 +13,7 @@ import time
 
 import pymysql
 
+import ballot
 import damage
 import election
 import member
@@ -62,39 +63,38 @@ def wait_until_able_to_start():
 
 
 def elect(data):
-    ballot = election.Election(data)
+    rounds = election.Election(data)
     while True:
-        decision = ballot.step(member.read_cluster())
-        if decision:
-            return decision
+        action, position = rounds.step()
+        if not isinstance(action, ballot.Wait):
+            return action
 
-        publish(ballot.reason, ballot.position())
+        publish(action.reason, position.fields())
         pause(2 * TICK_S)
 
 
-def prepare_founding(term, data):
-    """Returns the new term's history, and the server's arguments."""
-    history = {"running": term, "parent": volume.record()["branch"], "base": data["seqno"]}
-    volume.update_record(promised=term, branch=term)
+def prepare_founding(action, data):
+    """Returns the server's arguments."""
+    publish("The member is starting the cluster.", {"founds": action.history.term})
     volume.write_grastate(data)
-    return history, ["--wsrep-new-cluster", f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
+    return ["--wsrep-new-cluster", f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
 
 
-def prepare_joining(peer, data):
-    """Returns the history of the peer's term, and the server's arguments."""
-    history = {field: peer[field] for field in ("running", "parent", "base")}
-    term = history["running"]
-    volume.remove(member.SOLO_FILE)
+def prepare_joining(action, data):
+    """Returns the server's arguments."""
+    if action.discards_data:
+        publish("The member's data is damaged, and is being replaced by a copy from another member.")
+        volume.discard()
+    else:
+        publish("The member is joining the cluster and copying the data that it lacks.")
 
-    if election.is_prefix(data, history):
-        volume.update_record(promised=term, branch=term)
-        return history, [f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
+    if action.is_incremental:
+        return [f"--wsrep-start-position={data['uuid']}:{data['seqno']}"]
 
-    volume.update_record(promised=term, branch=0)
     volume.remove(volume.GRASTATE)
     volume.remove(f"{server.DATA}/galera.cache")
     os.makedirs(server.DATA, exist_ok=True)
-    return history, []
+    return []
 
 
 def begin_term(connection, term):
@@ -109,7 +109,7 @@ def begin_term(connection, term):
 
 def supervise(process, history, is_founder):
     """Watches the server. Returns the reason to stop the server, or None if the server has exited."""
-    term = history["running"]
+    term = history.term
     serving = False
     connection = None
     last_primary = time.monotonic()
@@ -125,9 +125,10 @@ def supervise(process, history, is_founder):
             continue
 
         next_check = time.monotonic() + 1
-        if election.is_superseded(term, member.read_cluster()):
+        peers = election.peers(member.read_cluster())
+        if ballot.is_superseded(term, peers):
             return "The other members have begun a later term."
-        if damage.exists() and election.has_intact_peer(term, member.read_cluster()):
+        if damage.exists() and ballot.has_intact_peer(term, peers):
             volume.update_record(damaged=True)
             return "A file is damaged, so the member restarts and copies the data of another member."
 
@@ -138,7 +139,7 @@ def supervise(process, history, is_founder):
                 if is_founder:
                     begin_term(connection, term)
                 volume.update_record(branch=term)
-                publish(position=history, serving=True)
+                publish(position=history.fields(), serving=True)
                 serving = True
         except pymysql.MySQLError:
             # The server does not listen during an SST. Later, `status.py` reports a server that hangs.
@@ -184,7 +185,7 @@ def stop(process, reason):
 
 def recover_data() -> dict | None:
     """Inspects the volume. Data that the server cannot read counts as absent, and stays until a peer has an intact copy."""
-    if election.MEMBERS == 1 or not member.read_cluster()["initialized"] or os.path.exists(member.SOLO_FILE):
+    if len(member.ADDRESSES) == 1 or not member.read_cluster()["initialized"] or os.path.exists(member.SOLO_FILE):
         return volume.inspect()
 
     volume.binary_version()
@@ -208,32 +209,24 @@ def main():
 
     publish("The member is recovering its data.")
     data = recover_data()
-    action, subject = elect(data)
-    if action == "create":
+    action = elect(data)
+    if isinstance(action, ballot.Create):
         publish("The member is creating the database.")
         volume.create()
         data = volume.inspect()
-        action, subject = elect(data)
+        action = elect(data)
 
-    if action == "found":
-        publish("The member is starting the cluster.", {"founds": subject})
-        history, arguments = prepare_founding(subject, data)
-    else:
-        if damage.exists() and election.has_intact_peer(subject["running"], member.read_cluster()):
-            publish("The member's data is damaged, and is being replaced by a copy from another member.")
-            volume.discard()
-            data = None
-        else:
-            publish("The member is joining the cluster and copying the data that it lacks.")
-        history, arguments = prepare_joining(subject, data)
+    is_founder = isinstance(action, ballot.Found)
+    arguments = prepare_founding(action, data) if is_founder else prepare_joining(action, data)
 
-    member.log(f"Decided to {action} the cluster: {member.format_position(history)}")
-    options = server.cluster_options(history["running"])
+    history = action.history
+    member.log(f"Decided to {'found' if is_founder else 'join'} the cluster: {member.format_position(history.fields())}")
+    options = server.cluster_options(history.term)
     process = subprocess.Popen([server.MARIADBD, options, *arguments], stdin=subprocess.DEVNULL, stdout=2, stderr=subprocess.PIPE)
     watcher = threading.Thread(target=damage.watch, args=[process.stderr], daemon=True)
     watcher.start()
 
-    reason = supervise(process, history, is_founder=action == "found")
+    reason = supervise(process, history, is_founder)
     if reason is None:
         # The last lines of the log say why.
         watcher.join(1)

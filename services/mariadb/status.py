@@ -68,7 +68,7 @@ def hold_lease(connection, lease, galera, cluster, memory):
 
 
 def is_confirmed(connection, lease, cluster, memory):
-    """Whether a peer has stored that this member holds the lease. election.py depends on this rule."""
+    """Whether a peer has stored that this member holds the lease. ballot.py depends on this rule."""
     for peer in member.peer_positions(cluster).values():
         if peer.get("running") == lease["term"] and peer.get("lease") == lease["epoch"]:
             memory["confirmed"] = lease["epoch"]

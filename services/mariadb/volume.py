@@ -10,8 +10,7 @@ import server
 from member import Refusal
 from server import DATA
 
-# promised: this member takes part in no lower term.
-# branch: the term whose history the data is a prefix of, or 0 if that term is unknown.
+# promised, branch: see `ballot.State`.
 # damaged: whether this member has stopped in order to replace its data.
 # version: the MariaDB version that the system tables belong to.
 RECORD_FILE = "/volume/member.json"
@@ -109,7 +108,7 @@ def inspect(*options: str) -> dict | None:
     if not os.path.exists(GRASTATE) or NO_UUID in read_grastate():
         update_record(branch=0)
 
-    return {"uuid": position[1], "seqno": int(position[2]), "term": term, "holder": holder, "damaged": 1 if damage.exists() else None}
+    return {"uuid": position[1], "seqno": int(position[2]), "term": term, "holder": holder}
 
 
 def read_grastate():
