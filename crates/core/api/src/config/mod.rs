@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::application::ApplicationSpec;
-use crate::config::documents;
 use crate::config::documents::{SHARED_CONFIG, Texts};
 use crate::resource::Empty;
 use crate::{AccessClass, AuthzAttributes, Kind, Object, Reference, ResourceSet};

@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::application::validate_name;
-use super::config::validate_time_zone;
 use super::members::validate_member_set;
+use super::settings::validate_time_zone;
 use crate::application::ApplicationSpec;
 use crate::application::process::START_TIMEOUT_S_MAX;
 use crate::datacenter::DataCenterSpec;
