@@ -202,7 +202,6 @@ async fn purged_bucket_is_restored_from_its_final_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: starts a control plane"]
 async fn deleted_bucket_stays_until_its_failing_backup_is_given_up() {
     let (server, hosts) = start().await;
     fake_hosts::add_repository(&server, &server.files).await;

@@ -138,7 +138,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("name: chengdu-1", "name: Chengdu_1", 5, "metadata.name", "\"Chengdu_1\" is not a"),
     ("timing: patient", "timing: 10s", 1, "spec.timing", "patient"),
     ("kind: Settings", "kind: Zone", 1, "kind", "starts with the platform's Settings"),
-    ("kind: Settings", "kind: Settings\nkind: Settings", 1, "", "duplicate"),
+    ("kind: Settings", "kind: Settings\nkind: Settings", 1, "", "the key occurs twice"),
     ("kind: Template", "kind: Secret", 1, "kind", "plain text"),
     ("name: chengdu-2", "name: chengdu-1", 5, "metadata.name", "already defined in document 2"),
     ("name: unit-2", "name: unit-1", 1, "metadata.name", "already defined in document 6"),
@@ -147,7 +147,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     (REPLICAS, "replicas: [chengdu-1]", 1, "spec.replicas", "at least 2 replicas"),
     (REPLICAS, "replicas: [chengdu-1, chengdu-1, chengdu-2]", 1, "spec.replicas", "contains duplicates"),
     (REPLICAS, "replicas: []", 2, "spec.home", "not one of the replicas"),
-    (REPLICAS, "replicas: chengdu-1", 1, "spec.replicas", "expected a sequence"),
+    (REPLICAS, "replicas: chengdu-1", 1, "spec.replicas", "write a list"),
     ("home: chengdu-1", "home: shanghai", 1, "spec.home", "(chengdu-1, chengdu-2, guiyang-1)"),
     ("home: chengdu-1", "home:", 1, "spec.home", "null; write a text in quotes"),
     ("application: bank", "application: bnak", 1, "spec.application", "did you mean `bank`?"),
@@ -188,12 +188,12 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("in: segment", "in: header", 1, "spec.routes[0].key", "missing field `name`"),
     ("in: none", "in: none, form: hash", 1, "spec.routes[8].key.form", "has no effect"),
     ("instances: 1", "instances: 0", 1, "spec.instances", "between 1 and 32"),
-    ("args: [", "args: yes # [", 1, "spec.args", "expected a sequence"),
+    ("args: [", "args: yes # [", 1, "spec.args", "write a list"),
     ("instances: 1", "instances: 1\n  env: { DUJIANG_DC: x }", 1, "spec.env.DUJIANG_DC", "reserved"),
     ("instances: 1", "instances: 1\n  env: { A: [1] }", 1, "spec.env.A", "write a text in quotes"),
     ("instances: 1", "instances: 1\n  slo: { latency: 100% }", 1, "spec.slo.latency", "below 100%"),
     ("instances: 1", "instances: 1\n  slo: { threshold_ms: 300 }", 1, "spec.slo.threshold_ms", "one of 1, 5, 10"),
-    (TIMING, "allow_non_loopback: maybe", 1, "spec.allow_non_loopback", "expected a boolean"),
+    (TIMING, "allow_non_loopback: maybe", 1, "spec.allow_non_loopback", "write true or false"),
     (CONTROL, "control: [", 1, "", "invalid YAML"),
     ("kind: Unit", "kind: Unti", 1, "kind", "did you mean `Unit`?"),
 ];
@@ -414,11 +414,7 @@ fn launched_data_center_has_no_local_listeners() {
             .iter()
             .any(|(address, _)| address.to_string().starts_with("127.0.11."))
     );
-    assert_error(
-        &launcher("ssh"),
-        "spec.launchers.chengdu-1",
-        "expected a sequence",
-    );
+    assert_error(&launcher("ssh"), "spec.launchers.chengdu-1", "write a list");
 }
 
 #[test]
