@@ -12,7 +12,7 @@ use dujiang_unit::agent::{Action, Process};
 use tokio::time::Instant;
 
 use super::member_names;
-use super::state::{FailureStreak, Joined, ROTATE_INTERVAL, ReplicaDriver, save_flushed};
+use super::state::{FailureStreak, Joined, ReplicaDriver, UPKEEP_INTERVAL, save_flushed};
 use crate::replica::actions;
 
 /// How often the agent observes PostgreSQL shortly after a change of the unit or an action, until the replica has
@@ -330,7 +330,7 @@ impl ReplicaDriver {
     }
 
     pub(super) fn wake_at(&self) -> Instant {
-        let mut wake = self.rotate_at;
+        let mut wake = self.upkeep_at;
         if self.observing.is_none() && self.may_observe() {
             wake = wake.min(self.observe_at);
         }
@@ -459,20 +459,18 @@ impl ReplicaDriver {
             });
         }
 
-        if now >= self.rotate_at {
-            self.rotate_at = now + ROTATE_INTERVAL;
+        if now >= self.upkeep_at {
+            self.upkeep_at = now + UPKEEP_INTERVAL;
             tokio::spawn(save_flushed(self.replica.clone()));
 
-            let replica = self.replica.clone();
-            let is_settled = self.is_settled();
-            tokio::task::spawn_blocking(move || {
-                if is_settled && let Err(error) = replica.discard_recycled_segments() {
-                    tracing::warn!(%error, "cannot delete the recycled WAL segments");
-                }
-                if let Err(error) = replica.rotate_log() {
-                    tracing::warn!(%error, "the log cannot be rotated");
-                }
-            });
+            if self.is_settled() {
+                let replica = self.replica.clone();
+                tokio::task::spawn_blocking(move || {
+                    if let Err(error) = replica.discard_recycled_segments() {
+                        tracing::warn!(%error, "cannot delete the recycled WAL segments");
+                    }
+                });
+            }
         }
 
         self.recheck_upstream(now);

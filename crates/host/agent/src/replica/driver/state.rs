@@ -26,7 +26,8 @@ pub(super) const TRANSITION_WINDOW: Duration = Duration::from_secs(10);
 /// Longest retry delay after a failed action or disk write.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(2);
 
-pub(super) const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the driver saves the flushed WAL position, and deletes recycled WAL segments.
+pub(super) const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The stop action and the reason with which a replica's driver ends before an exchange, in which a major upgrade swaps
 /// the unit's database. The action is a seal, because only a clean shutdown saves the position of the reverse
@@ -136,7 +137,7 @@ pub(super) struct ReplicaDriver {
     /// The last epoch in which this replica served as primary, and when the first checkpoint of that epoch is due. The
     /// time is `None` once the checkpoint has been started.
     pub(super) checkpoint: (Epoch, Option<Instant>),
-    pub(super) rotate_at: Instant,
+    pub(super) upkeep_at: Instant,
     pub(super) certificate_check_at: Instant,
     /// The replica's report without values such as lags, and the epoch whose lease it asked to renew, as of the last
     /// triggered report. A change of either triggers another report at once.
@@ -202,7 +203,7 @@ impl ReplicaDriver {
             checking_upstream: None,
             not_streaming_since: None,
             checkpoint: (Epoch(0), None),
-            rotate_at: now + ROTATE_INTERVAL,
+            upkeep_at: now + UPKEEP_INTERVAL,
             certificate_check_at: now,
             reported: None,
             reason: String::new(),
