@@ -10,7 +10,7 @@ use dujiang_api::unit::UnverifiedInterval;
 use dujiang_client::{Client, Method};
 use dujiang_csv::{Form, Writer};
 use dujiang_types::headers::client_key;
-use dujiang_types::loss::{ID_PREFIX, LossManifest, LostCommit, ResponseRecord, UnitLosses};
+use dujiang_types::loss::{ID_PREFIX, LossManifest, LostCommit, ResponseRecord, Row, UnitLosses};
 use dujiang_types::{Failure, UnitId};
 use serde::Serialize;
 
@@ -58,6 +58,37 @@ pub struct LostWrite {
     pub action: Action,
 }
 
+/// A row that a lost transaction wrote, in an application that has not declared its loss columns.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct LostKey {
+    /// The lost transaction's ID.
+    pub xid: u32,
+    /// The table, as `SCHEMA.NAME`.
+    pub table: String,
+    /// The columns of the row's primary key.
+    pub key: Row,
+}
+
+/// Removes the rows that have only a primary key from the manifests, and returns them. Such a row names its transaction
+/// as `xmin`. A loss decoder never gets these rows, because it must account for every row that it gets.
+fn take_keys(losses: &mut UnitLosses) -> BTreeSet<LostKey> {
+    let mut keys = BTreeSet::new();
+    for manifest in losses.manifests.values_mut() {
+        manifest.rows.retain(|table, rows| {
+            let mut is_declared = true;
+            for row in rows {
+                if let Some(xid) = row.remove("xmin").and_then(|xid| xid.parse().ok()) {
+                    let (table, key) = (table.clone(), std::mem::take(row));
+                    keys.insert(LostKey { xid, table, key });
+                    is_declared = false;
+                }
+            }
+            is_declared
+        });
+    }
+    keys
+}
+
 /// The writes and transactions that one unit is known to have lost in forced promotions, with any reasons why this list
 /// may be incomplete.
 #[derive(Debug, Default, Serialize)]
@@ -71,6 +102,9 @@ pub struct LossReport {
     pub lost: Vec<LostWrite>,
     /// The lost transactions that are not covered by decoded records, and need a manual investigation.
     pub transactions: Vec<LostCommit>,
+    /// The rows that those transactions wrote, if the application has not declared its loss columns.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub keys: BTreeSet<LostKey>,
     /// Reasons why the report may not list every lost write, such as an unreachable host. Empty if nothing is known to
     /// be missing.
     pub unknown: Vec<String>,
@@ -90,11 +124,12 @@ impl LossReport {
         let request = client
             .request(Method::GET, &format!("/v1/units/{unit}/losses"))
             .timeout(READ_TIMEOUT);
-        let losses: UnitLosses = request.json().await?;
+        let mut losses: UnitLosses = request.json().await?;
         let undecoded = decoder
             .is_empty()
             .then_some("the application declares no hooks.loss_decoder");
         let mut report = Self::without_records(&losses, unverified, undecoded);
+        report.keys = take_keys(&mut losses);
 
         let mut result = DecodedLosses::default();
         if !decoder.is_empty() {
@@ -245,6 +280,15 @@ impl LossReport {
                 tables.join(", ")
             );
             rows.push(self.investigation_row(format!("xid {}", commit.xid), &description));
+        }
+
+        for LostKey { xid, table, key } in &self.keys {
+            let columns: Vec<String> = key
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            let id = format!("{table} ({})", columns.join(", "));
+            rows.push(self.investigation_row(id, &format!("written by xid {xid}")));
         }
 
         rows
@@ -407,6 +451,29 @@ mod tests {
             is_key_reused: false,
             correction: "fix".into(),
         }
+    }
+
+    #[test]
+    fn lists_each_primary_key_once_and_hides_it_from_the_decoder() {
+        let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 1, "rows": {"public.orders": [{"id": "17", "xmin": "745"}], "declared": [{"id": "1"}]}});
+        let losses = json!({"manifests": {"a": manifest, "b": manifest}, "unreachable": {}});
+        let mut losses: UnitLosses = serde_json::from_value(losses).unwrap();
+        let report = LossReport {
+            keys: take_keys(&mut losses),
+            ..LossReport::default()
+        };
+
+        let rows = report.rows();
+        assert_eq!(rows.len(), 2);
+        assert_eq!(
+            [&rows[1][0], &rows[1][5]],
+            ["public.orders (id=17)", "written by xid 745"]
+        );
+        assert_eq!(
+            json!(losses.manifests["a"].rows),
+            json!({"declared": [{"id": "1"}]})
+        );
     }
 
     #[test]
