@@ -27,6 +27,7 @@ EXIT_INTERRUPTED = 130
 # The test suites that `make test` runs besides Cargo's.
 OTHER_SUITES = {
     "console": ["npm", "--prefix", "console", "run", "--silent", "test"],
+    "services": [sys.executable, "-B", "-m", "unittest", "discover", "services/tests"],
     "verify": [sys.executable, "-B", "-m", "unittest", "discover", "--top-level-directory", ".", "verify/tests"],
 }
 

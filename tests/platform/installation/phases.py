@@ -81,8 +81,7 @@ def install():
 
 
 def install_old_bundle():
-    can_encrypt = not bundles.version("old").startswith("0.1.")
-    return bundles.setup("old", "install", "-f", "hosts.yaml", *(["--encrypt", *disks.tang_pin()] if can_encrypt else []))
+    return bundles.setup("old", "install", "-f", "hosts.yaml", "--encrypt", *disks.tang_pin())
 
 
 def connect():
