@@ -6,7 +6,6 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use dujiang_api::operation::drill::{Drill, DrillTarget};
-use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes;
 use dujiang_pki::KeyStore;
 use dujiang_pki::testing::TestProvider;
