@@ -319,6 +319,17 @@ fn replaces_singleton(application: &Application) -> bool {
         || application.spec.singleton && canary.is_some_and(|template| template.singleton)
 }
 
+/// Stops automatic promotion to a stage that is being rolled back.
+fn hold_stage(ctx: &mut Context, mut records: Records, operation: &Operation) -> ApiResult<()> {
+    let requester = &operation.spec.requested_by;
+    let stages = &mut records.pipeline.status.stages;
+    let state = stages.entry(records.stage.name).or_default();
+    state.held_by = records.stage.automatic.then(|| requester.clone());
+
+    ctx.txn.save(&records.pipeline)?;
+    Ok(())
+}
+
 async fn advance<P: RolloutRequest>(
     ctx: &mut Context,
     params: &P,
@@ -328,22 +339,9 @@ async fn advance<P: RolloutRequest>(
 ) -> ApiResult<Progress> {
     let cluster = &ctx.cluster.clone();
     let is_rollback = P::MODE == Mode::Rollback;
-    let mut records = Records::load(cluster, params.names()).await?;
+    let records = Records::load(cluster, params.names()).await?;
     match step {
-        RolloutStep::Queue if is_rollback => {
-            let holder = records
-                .stage
-                .automatic
-                .then(|| operation.spec.requested_by.clone());
-            records
-                .pipeline
-                .status
-                .stages
-                .entry(records.stage.name)
-                .or_default()
-                .held_by = holder;
-            ctx.txn.save(&records.pipeline)?;
-        }
+        RolloutStep::Queue if is_rollback => hold_stage(ctx, records, operation)?,
         RolloutStep::Check => check(ctx, &records, P::MODE, progress, operation).await?,
         // The controller switches the data centers that are down when it ends the canary.
         RolloutStep::Contract
