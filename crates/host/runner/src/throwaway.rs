@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::process::RELEASE;
+use dujiang_api::config::refers_to_setting;
 use dujiang_api::postgres::options::DatabaseOptions;
 use dujiang_api::unit::migration::Migration;
-use dujiang_program::variables::{Invocation, SettingValues, Variables, expand, refers_to_setting};
+use dujiang_program::variables::{Invocation, SettingValues, Variables, expand};
 use dujiang_release::project::Project;
 use dujiang_service::files;
 use dujiang_service::retry::Retry;
