@@ -154,6 +154,7 @@ impl Workflow for ResolveWorkflow {
         Ok(Admission::new(summary).approval(APPROVAL_TTL))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &ResolveWave,

@@ -134,6 +134,7 @@ impl Workflow for RotateKeysWorkflow {
         Ok(Admission::new(summary))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RotateKeys,

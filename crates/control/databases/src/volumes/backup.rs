@@ -73,6 +73,7 @@ impl Workflow for BackupVolumeWorkflow {
         Ok(Admission::harmless(summaries.join("; ")))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &BackupVolume,

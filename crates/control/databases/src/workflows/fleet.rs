@@ -117,6 +117,7 @@ impl Workflow for FleetWorkflow {
         Ok(notes)
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &FleetOperation,

@@ -115,6 +115,7 @@ impl Workflow for UpdateWorkflow {
         Ok(Vec::new())
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         UpdateDatabase { database, change }: &UpdateDatabase,

@@ -64,6 +64,7 @@ impl Workflow for FinalizeWorkflow {
         )))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         FinalizePlatform { version }: &FinalizePlatform,

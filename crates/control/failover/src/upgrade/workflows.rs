@@ -93,6 +93,7 @@ impl Workflow for UpgradeWorkflow {
         }
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &UpgradePlatform,
@@ -223,6 +224,7 @@ impl Workflow for RollbackWorkflow {
         ))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         params: &RollBackPlatform,

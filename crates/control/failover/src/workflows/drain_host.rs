@@ -147,6 +147,7 @@ impl Workflow for DrainHostWorkflow {
         .approval(approval))
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn run(
         ctx: &mut Context,
         DrainHost {
