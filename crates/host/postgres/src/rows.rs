@@ -48,15 +48,13 @@ impl Rows {
     }
 
     pub(crate) fn all<T: DeserializeOwned>(&self) -> Result<Vec<T>, PostgresError> {
-        self.map(|row| row.read())
+        self.map(read)
     }
 
     /// The first row, if there is one.
     pub(crate) fn first<T: DeserializeOwned>(&self) -> Result<Option<T>, PostgresError> {
         let first = self.rows.first();
-        first
-            .map(|row| self.convert(row, |row| row.read()))
-            .transpose()
+        first.map(|row| self.convert(row, read)).transpose()
     }
 
     /// The first row of a query that must return one.
@@ -130,14 +128,10 @@ pub(crate) struct Row<'a>(&'a [Cell<'a>]);
 impl<'a> Row<'a> {
     /// The value of the column `name`.
     pub(crate) fn get<T: DeserializeOwned>(self, name: &str) -> Result<T, RowError> {
-        self.column(name)?.read()
+        read(self.column(name)?)
     }
 
-    fn read<T: DeserializeOwned>(self) -> Result<T, RowError> {
-        self.read_seed(PhantomData::<T>)
-    }
-
-    /// Also gives the column's name to an error that the type itself has raised.
+    /// Reads the row, and gives the column's name to an error that the type itself has raised.
     fn read_seed<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, RowError> {
         seed.deserialize(self)
             .map_err(|error| match (error, self.0) {
@@ -167,6 +161,10 @@ impl<'a> Row<'a> {
     fn parse<T: FromStr>(self) -> Result<T, RowError> {
         self.text()?.parse().map_err(|_| invalid())
     }
+}
+
+fn read<T: DeserializeOwned>(row: Row<'_>) -> Result<T, RowError> {
+    row.read_seed(PhantomData::<T>)
 }
 
 /// An error to which [`Row::read_seed`] adds the column's name.
@@ -275,11 +273,15 @@ mod tests {
     }
 
     fn slot(active: Option<&str>, restart: Option<&str>) -> Result<Slot, RowError> {
-        Row(&[("restart", restart), ("other", None), ("active", active)]).read()
+        read(Row(&[
+            ("restart", restart),
+            ("other", None),
+            ("active", active),
+        ]))
     }
 
     fn value<T: DeserializeOwned>(text: Option<&str>) -> Result<T, RowError> {
-        Row(&[("value", text)]).read()
+        read(Row(&[("value", text)]))
     }
 
     #[test]
@@ -293,7 +295,7 @@ mod tests {
     fn missing_column_is_an_error_even_for_an_option() {
         let row = Row(&[("active", Some("t"))]);
         let missing = || RowError::Missing("restart".to_owned());
-        assert_eq!(row.read::<Slot>(), Err(missing()));
+        assert_eq!(read::<Slot>(row), Err(missing()));
         assert_eq!(row.get::<Option<Lsn>>("restart"), Err(missing()));
     }
 
@@ -319,6 +321,6 @@ mod tests {
         );
 
         let row = Row(&[("pid", Some("1")), ("ended", Some("t"))]);
-        assert_eq!(row.read::<i32>(), Err(RowError::NotSingle(2)));
+        assert_eq!(read::<i32>(row), Err(RowError::NotSingle(2)));
     }
 }
