@@ -1,5 +1,6 @@
 //! Pipes `pg_dump` of a server outside the platform into a unit.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -37,6 +38,7 @@ impl Dump<'_> {
         connection: &str,
         snapshot: &str,
         pipe: &Path,
+        extension_versions: BTreeMap<String, String>,
     ) -> Result<Vec<String>, PostgresError> {
         let installation = &self.replica.settings.installation;
         let (receiver, sender) = create_pipe(pipe).map_err(file_error("create", pipe))?;
@@ -54,6 +56,7 @@ impl Dump<'_> {
         // The comparison refreshes the views, with the application's settings.
         let mut filter = StatementFilter::new(session).await?;
         filter.omits_refreshes = true;
+        filter.extension_versions = extension_versions;
         let mut reader = DumpReader::new(Box::new(receiver));
         let load = restore_from(session, &mut reader, &mut filter);
 

@@ -1,7 +1,7 @@
 //! Adapts a dump's statements to a server with other roles. This filter is not a security boundary: the privileges of
 //! the loading session are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_types::validation::join;
 
@@ -9,7 +9,7 @@ use super::omitted_grants::OmittedGrants;
 use crate::database::options::declared_roles_sql;
 use crate::error::PostgresError;
 use crate::programs::column_versions::without_column_version;
-use crate::sql::Session;
+use crate::sql::{Session, literal};
 
 /// The beginnings of the dump statements that are skipped, because they concern the original server or the platform's
 /// own objects.
@@ -77,6 +77,8 @@ pub(super) struct StatementFilter {
     pub(super) omitted_grants: OmittedGrants,
     /// Whether `REFRESH MATERIALIZED VIEW` statements are skipped, which leaves materialized views empty.
     pub(super) omits_refreshes: bool,
+    /// The versions in which extensions are created instead of their default versions, by quoted name.
+    pub(super) extension_versions: BTreeMap<String, String>,
 }
 
 impl StatementFilter {
@@ -100,6 +102,14 @@ impl StatementFilter {
             || (self.omits_refreshes && statement.starts_with("REFRESH MATERIALIZED VIEW "))
         {
             return None;
+        }
+
+        let extension = statement
+            .strip_prefix("CREATE EXTENSION IF NOT EXISTS ")
+            .and_then(|rest| rest.split_once(" WITH SCHEMA "));
+        if let Some(version) = extension.and_then(|(name, _)| self.extension_versions.get(name)) {
+            let start = statement.trim_end_matches(';');
+            return Some(format!("{start} VERSION {};", literal(version)));
         }
 
         let Some(role) = new_owner(&statement).or_else(|| grantee(&statement)) else {

@@ -1,6 +1,9 @@
 //! The steps of an online import up to its cutover. After the initial copy, the steps are the same as in a major
 //! upgrade, except that only the privileges of the declared roles are compared.
 
+use std::collections::BTreeMap;
+
+use dujiang_api::postgres::extensions::OPTIONAL;
 use dujiang_api::unit::import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_types::validation::join;
@@ -9,7 +12,7 @@ use serde::Deserialize;
 use super::Import;
 use super::blockers::{blocking_transactions, old_readers};
 use super::connection::Purpose;
-use super::replaced::{COPIED_SETTINGS, check_replaceable};
+use super::replaced::{COPIED_SETTINGS, TUNING_SETTINGS, check_replaceable};
 use super::source::{
     OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
 };
@@ -33,39 +36,63 @@ const PIPE_FILE: &str = "snapshot.pipe";
 const HAS_TRIGGERS: &str =
     "SELECT FROM dujiang.import WHERE triggers_version = dujiang.triggers_version()";
 
-/// Statements that give the current role the source's defaults, and a warning about the settings that they omit.
+/// Statements that give the current role the source's defaults, and a warning about the settings of the roles that are
+/// not imported. Fails if the application would lose a setting.
 async fn source_settings(remote: &Session) -> Result<(String, Option<String>), PostgresError> {
     #[derive(Deserialize)]
     struct Setting {
         name: String,
         value: Option<String>,
+        is_needed: bool,
     }
 
     let sql = format!(
-        "WITH copied (name) AS (SELECT unnest(ARRAY[{}])),\n{}",
+        "WITH copied (name) AS (SELECT unnest(ARRAY[{}])), tuning (name) AS (SELECT unnest(ARRAY[{}])),\n{}",
         join(COPIED_SETTINGS.map(literal)),
+        join(TUNING_SETTINGS.map(literal)),
         include_str!("settings.sql")
     );
 
     let mut statements = Vec::new();
+    let mut refused = Vec::new();
     let mut omitted = Vec::new();
     let settings: Vec<Setting> = remote
         .rows("read the source's settings", &sql)
         .await?
         .all()?;
-    for Setting { name, value } in settings {
+    for Setting {
+        name,
+        value,
+        is_needed,
+    } in settings
+    {
         match value {
             Some(value) if COPIED_SETTINGS.contains(&name.as_str()) => statements.push(format!(
                 "SELECT pg_catalog.set_config('{name}', {}, true); ALTER ROLE CURRENT_USER SET {name} FROM CURRENT;",
                 literal(&value)
             )),
-            _ => omitted.push(name),
+            Some(value) if TUNING_SETTINGS.contains(&name.as_str()) => {
+                statements.push(format!("ALTER ROLE CURRENT_USER SET {name} = {};", literal(&value)));
+            }
+            _ if is_needed => refused.push(name.replace(char::is_control, " ")),
+            _ => omitted.push(name.replace(char::is_control, " ")),
         }
     }
 
+    if !refused.is_empty() {
+        return Err(PostgresError::State(format!(
+            "the source cannot be imported online: these settings cannot be copied: {}; make the application set what it needs in its sessions and reset them on the source, or import a dump",
+            join(refused.iter().take(SETTINGS_SHOWN))
+        )));
+    }
+
     omitted.truncate(SETTINGS_SHOWN);
-    let warning =
-        (!omitted.is_empty()).then(|| format!("these settings are not copied: {}", join(omitted)));
+    let warning = (!omitted.is_empty()).then(|| {
+        format!(
+            "these settings of other roles are not copied: {}",
+            join(omitted)
+        )
+    });
     Ok((statements.concat(), warning))
 }
 
@@ -114,38 +141,65 @@ async fn check_restrictions(
     Ok(row_security::forcing_note(&tables))
 }
 
-/// Warnings about the extensions whose version the import changes. A dump installs the unit's default version.
-async fn extension_changes(
+/// The source's extensions that must be created with another version than the unit's default, each with that version.
+/// The names are quoted as in a dump. Fails if the unit cannot create an extension in the source's version.
+async fn extension_versions(
     remote: &Session,
     local: &Session,
-) -> Result<Vec<String>, PostgresError> {
+) -> Result<BTreeMap<String, String>, PostgresError> {
     #[derive(Deserialize)]
-    struct Extension {
+    struct Installed {
         name: String,
-        version: Option<String>,
+        version: String,
+    }
+
+    #[derive(Deserialize)]
+    struct Available {
+        name: String,
+        quoted: String,
+        version: String,
+        default_version: Option<String>,
+        trusted: bool,
     }
 
     let installed = "SELECT extname AS name, extversion AS version FROM pg_extension WHERE extname <> 'pg_stat_statements'";
-    let installed: Vec<Extension> = remote.rows("examine the source", installed).await?.all()?;
-    let defaults = "SELECT name, default_version AS version FROM pg_available_extensions";
-    let defaults: Vec<Extension> = local.rows("examine the unit", defaults).await?.all()?;
+    let installed: Vec<Installed> = remote.rows("examine the source", installed).await?.all()?;
+    let available = "SELECT name, quote_ident(name) AS quoted, version, default_version, trusted
+        FROM pg_available_extension_versions JOIN pg_available_extensions USING (name)";
+    let available: Vec<Available> = local.rows("examine the unit", available).await?.all()?;
 
-    let mut warnings = Vec::new();
-    for Extension { name, version } in defaults {
-        let new = version.unwrap_or_default();
-        let old = installed
-            .iter()
-            .find(|old| old.name == name)
-            .and_then(|old| old.version.as_deref());
-        if let Some(old) = old.filter(|old| *old != new) {
-            let old = old.replace(char::is_control, " ");
-            warnings.push(format!(
-                "the extension {name} changes from version {old} to {new}"
+    let mut versions = BTreeMap::new();
+    let mut obstacles = Vec::new();
+    for Installed { name, version } in installed {
+        let mut offers = available.iter().filter(|offer| offer.name == name);
+        let default = offers
+            .clone()
+            .find_map(|offer| offer.default_version.as_deref());
+        let Some(default) = default.filter(|default| *default != version) else {
+            continue;
+        };
+
+        // The platform's installer creates an optional extension, and only in the default version.
+        let is_optional = OPTIONAL.contains(&name.as_str());
+        if let Some(offer) =
+            offers.find(|offer| offer.version == version && offer.trusted && !is_optional)
+        {
+            versions.insert(offer.quoted.clone(), version);
+        } else {
+            let version = version.replace(char::is_control, " ");
+            obstacles.push(format!(
+                "the extension {name} has version {version}, but the unit can create only {default} (give both sides the same version, or import a dump)"
             ));
         }
     }
 
-    Ok(warnings)
+    if obstacles.is_empty() {
+        return Ok(versions);
+    }
+    Err(PostgresError::State(format!(
+        "the source cannot be imported online: {}",
+        obstacles.join("; ")
+    )))
 }
 
 impl Import<'_> {
@@ -203,7 +257,7 @@ impl Import<'_> {
         warnings.extend(source_settings(&remote).await?.1);
         warnings.extend(old_readers(&remote).await?);
         warnings.extend(superuser_warnings(&remote, &local).await?);
-        warnings.extend(extension_changes(&remote, &local).await?);
+        extension_versions(&remote, &local).await?;
         if compare_locales(&remote, &local).await.is_err() {
             warnings.push("the source has another locale than `database.locale`, so text may sort differently".to_owned());
         }
@@ -250,16 +304,18 @@ impl Import<'_> {
         let (snapshot, exporter) = self.create_source_slot().await?;
         // The slot has also waited for prepared transactions, so the schema is now final.
         Box::pin(check_code(&remote)).await?;
+        let versions = extension_versions(&remote, &admin).await?;
 
         let local = self
             .dump()
             .begin_replacement(replace || is_repeated)
             .await?;
-        let warnings = Box::pin(
-            self.dump()
-                .load_snapshot(&local, &connection, &snapshot, &pipe),
-        )
-        .await?;
+        let warnings =
+            Box::pin(
+                self.dump()
+                    .load_snapshot(&local, &connection, &snapshot, &pipe, versions),
+            )
+            .await?;
         drop(exporter);
 
         if !remote

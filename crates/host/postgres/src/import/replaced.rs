@@ -26,6 +26,36 @@ pub(super) const COPIED_SETTINGS: [&str; 7] = [
     "search_path",
     "TimeZone",
 ];
+/// The timeouts, planner settings and the like that an online import copies only if the source sets them for the database
+/// or its owner. An ordinary role may set each of them, and none is a list.
+pub(super) const TUNING_SETTINGS: [&str; 26] = [
+    "application_name",
+    "client_encoding",
+    "client_min_messages",
+    "default_statistics_target",
+    "default_transaction_deferrable",
+    "effective_cache_size",
+    "effective_io_concurrency",
+    "enable_bitmapscan",
+    "enable_hashjoin",
+    "enable_mergejoin",
+    "enable_nestloop",
+    "enable_seqscan",
+    "extra_float_digits",
+    "from_collapse_limit",
+    "idle_in_transaction_session_timeout",
+    "idle_session_timeout",
+    "jit",
+    "join_collapse_limit",
+    "lock_timeout",
+    "maintenance_work_mem",
+    "max_parallel_workers_per_gather",
+    "plan_cache_mode",
+    "random_page_cost",
+    "seq_page_cost",
+    "statement_timeout",
+    "work_mem",
+];
 /// The maximum size in MiB of the existing data that an online import may replace. The limit is small, because the dump
 /// of that data passes through the agent's memory.
 const REPLACED_MIB_MAX: u64 = 16;
@@ -87,14 +117,16 @@ impl Import<'_> {
             "NULL".to_owned()
         };
 
+        let copied = join(COPIED_SETTINGS.map(literal));
         let save = format!(
             "DELETE FROM dujiang.replaced_data;
              INSERT INTO dujiang.replaced_data SELECT {}, {dump}, string_agg(
-                format('SELECT pg_catalog.set_config(%L, %L, true); ALTER ROLE CURRENT_USER SET %1$s FROM CURRENT;', name, substring(setting, '=(.*)')), '')
+                format(CASE WHEN name IN ({copied}) THEN 'SELECT pg_catalog.set_config(%L, %L, true); ALTER ROLE CURRENT_USER SET %1$s FROM CURRENT;'
+                    ELSE 'ALTER ROLE CURRENT_USER SET %s = %L;' END, name, substring(setting, '=(.*)')), '')
              FROM pg_db_role_setting JOIN pg_roles ON oid = setrole, unnest(setconfig) AS setting, split_part(setting, '=', 1) AS name
-             WHERE rolname = current_database() AND setdatabase = 0 AND name IN ({})",
+             WHERE rolname = current_database() AND setdatabase = 0 AND name IN ({copied}, {})",
             literal(&self.record.id),
-            join(COPIED_SETTINGS.map(literal))
+            join(TUNING_SETTINGS.map(literal))
         );
         let admin = self.replica.new_session().await?;
         admin
@@ -160,9 +192,12 @@ impl Import<'_> {
             Box::pin(restore(&session, &file, true)).await?;
         }
 
-        let reset = COPIED_SETTINGS
+        let reset = [&COPIED_SETTINGS[..], &TUNING_SETTINGS[..]].concat();
+        let reset: Vec<String> = reset
+            .iter()
             .map(|name| format!("ALTER ROLE CURRENT_USER RESET {name};"))
-            .concat();
+            .collect();
+        let reset = reset.concat();
         let settings = saved.settings.unwrap_or_default();
         session
             .commit_replicated(

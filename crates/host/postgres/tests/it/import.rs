@@ -588,18 +588,29 @@ async fn declared_roles_keep_exactly_their_privileges() {
         "the roles staff may use only some tables",
     );
     run(&source, &["REVOKE SELECT ON journal FROM staff"]).await;
-    let warnings = Box::pin(Import::check(replica, &import.source, true, false)).await;
-    let warnings = warnings.unwrap().join("; ");
-    assert!(
-        warnings.contains("hstore changes from version 1.4"),
-        "{warnings}"
+    let settings =
+        "ALTER DATABASE shop SET shop.branch = 7; ALTER DATABASE shop SET lock_timeout = '77s'";
+    run(&source, &[settings]).await;
+    assert_fails(
+        Box::pin(Import::check(replica, &import.source, true, false)).await,
+        "these settings cannot be copied: shop.branch;",
     );
+    run(&source, &["ALTER DATABASE shop RESET shop.branch"]).await;
+    Box::pin(Import::check(replica, &import.source, true, false))
+        .await
+        .unwrap();
 
     let admin = node.connect_as("dujiang").await.unwrap();
     run(&admin, &[CLOSE_FENCE]).await;
     Box::pin(Import::new(replica, &import).copy(true))
         .await
         .unwrap();
+    assert_holds(
+        &admin,
+        "extversion = '1.4' AND EXISTS (SELECT FROM pg_db_role_setting WHERE 'lock_timeout=77s' = ANY (setconfig))
+         FROM pg_extension WHERE extname = 'hstore'",
+    )
+    .await;
     for (change, reversal, expected) in [
         (
             "REVOKE EXECUTE ON FUNCTION public.post FROM clerk",
