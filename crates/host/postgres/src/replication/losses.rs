@@ -5,7 +5,7 @@
 //!
 //! 1. `pg_waldump` lists the commits after the fork.
 //! 2. The rows of those commits are selected by `xmin`, from the columns that the application lists in
-//!    `dujiang_loss_columns`.
+//!    `dujiang_loss_columns`. Without that list, only their primary keys are selected.
 //! 3. Each commit is also listed with the tables that it changed, because deletions and undeclared tables leave no such
 //!    row.
 //!
@@ -35,6 +35,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(900);
 /// manifest is incomplete and the whole data directory is archived.
 const COMMITS_MAX: usize = 500_000;
 const COLUMNS_MAX: usize = 256;
+/// The maximum number of primary keys in the manifest of an application that has not declared its loss columns.
+const KEYS_MAX: usize = 100_000;
+/// A query for the columns of each primary key, without the columns that its index only includes.
+const PRIMARY_KEYS: &str = "SELECT nspname, relname, attname, t.typnamespace = 'pg_catalog'::regnamespace AS is_built_in \
+     FROM pg_catalog.pg_index JOIN pg_catalog.pg_class AS r ON r.oid = indrelid \
+     JOIN pg_catalog.pg_namespace AS n ON n.oid = relnamespace \
+     JOIN pg_catalog.pg_constraint AS c ON (conrelid, conindid, contype) = (indrelid, indexrelid, 'p') \
+     JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND attnum = ANY (conkey) \
+     JOIN pg_catalog.pg_type AS t ON t.oid = atttypid WHERE relkind = 'r'";
 const IS_DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_loss_columns' AND relkind = 'r' \
      AND relnamespace = 'public'::regnamespace";
 /// A query for each table's filenode, schema and name, and for whether changes to that table are only bookkeeping.
@@ -91,8 +100,15 @@ impl Replica {
             .await?;
         losses.commits = commits.describe(&table_names(&session).await?);
 
+        let declared = declared_columns(&session).await;
+        if declared.is_err()
+            && let Err(error) = Box::pin(add_keys(&session, &commits.ids, losses)).await
+        {
+            tracing::warn!(unit = %self.settings.unit, error = error.chain(), "cannot read the keys of the lost rows");
+        }
+
         let mut writers = BTreeSet::<u32>::new();
-        for (table, columns) in declared_columns(&session).await? {
+        for (table, columns) in declared? {
             let written = written_rows(&session, &table, &columns, &commits.ids).await?;
             let rows = losses.rows.entry(table).or_default();
             for (xmin, row) in written {
@@ -333,6 +349,67 @@ async fn declared_columns(
     Ok(tables)
 }
 
+/// Adds to `losses` the primary keys of the rows that its commits have written, under `SCHEMA.TABLE`. No other column is
+/// read, because only the application knows which columns a report may show. Each row has its transaction under the name
+/// `xmin`, which no column can have. Reads only keys of built-in types, whose output runs no code of the application.
+async fn add_keys(
+    session: &Session,
+    ids: &BTreeMap<u32, u32>,
+    losses: &mut LossManifest,
+) -> Result<(), PostgresError> {
+    #[derive(Deserialize)]
+    struct KeyColumn {
+        nspname: String,
+        relname: String,
+        attname: String,
+        is_built_in: bool,
+    }
+
+    let columns: Vec<KeyColumn> = session
+        .rows("list the primary keys", PRIMARY_KEYS)
+        .await?
+        .all()?;
+    let mut keys = BTreeMap::<(&str, &str), Vec<&KeyColumn>>::new();
+    for column in &columns {
+        keys.entry((column.nspname.as_str(), column.relname.as_str()))
+            .or_default()
+            .push(column);
+    }
+
+    let mut room = KEYS_MAX;
+    let mut failure = Ok(());
+    for ((schema, table), key) in keys {
+        let name = format!("{schema}.{table}");
+        let is_changed = losses
+            .commits
+            .iter()
+            .any(|commit| commit.tables.contains(&name));
+        if !is_changed || room == 0 || !key.iter().all(|column| column.is_built_in) {
+            continue;
+        }
+
+        let relation = format!("ONLY {}.{}", identifier(schema), identifier(table));
+        let key: Vec<String> = key.iter().map(|column| column.attname.clone()).collect();
+        match read_rows(session, &relation, &key, ids, room).await {
+            Ok(written) => {
+                room = room.saturating_sub(written.len());
+                for (xmin, mut row) in written {
+                    let xid = ids.get(&xmin).unwrap_or(&xmin);
+                    row.insert("xmin".to_owned(), xid.to_string());
+                    losses.rows.entry(name.clone()).or_default().push(row);
+                }
+            }
+            // A table that the application may not read must not hide the keys of the other tables.
+            Err(error) => {
+                session.rows("end the failed read", "ROLLBACK").await?;
+                failure = Err(error);
+            }
+        }
+    }
+
+    failure
+}
+
 /// The rows written by the transactions `ids`, each with its `xmin`.
 /// Accepts only columns of built-in types in plain or partitioned tables.
 async fn written_rows(
@@ -359,6 +436,18 @@ async fn written_rows(
         return Err(PostgresError::State(message));
     }
 
+    let relation = format!("public.{}", identifier(table));
+    read_rows(session, &relation, columns, ids, i32::MAX as usize).await
+}
+
+/// The `columns` of at most `limit` rows that the transactions `ids` have written to `relation`, which is SQL.
+async fn read_rows(
+    session: &Session,
+    relation: &str,
+    columns: &[String],
+    ids: &BTreeMap<u32, u32>,
+    limit: usize,
+) -> Result<Vec<(u32, Row)>, PostgresError> {
     if ids.is_empty() {
         return Ok(Vec::new());
     }
@@ -374,9 +463,9 @@ async fn written_rows(
             .zip(&aliases)
             .map(|(name, alias)| format!("{} AS {alias}", identifier(name))),
     );
-    let table = identifier(table);
-    let query =
-        format!("SELECT {select}, xmin FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
+    let query = format!(
+        "SELECT {select}, xmin FROM {relation} WHERE xmin = ANY ('{{{ids}}}'::xid[]) LIMIT {limit}"
+    );
     let names: Vec<&str> = aliases.iter().map(String::as_str).chain(["xmin"]).collect();
     let rows = session
         .application_rows(READ_TIMEOUT, "read the lost rows", &names, &query)

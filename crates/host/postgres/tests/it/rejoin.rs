@@ -40,6 +40,10 @@ struct Diverged {
 }
 
 async fn diverged(dir: &Path) -> Diverged {
+    Box::pin(diverged_with(dir, SCHEMA)).await
+}
+
+async fn diverged_with(dir: &Path, schema: &str) -> Diverged {
     let (a, a_lease) = primary(dir, "a", &set(1, &[])).await;
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
@@ -50,7 +54,7 @@ async fn diverged(dir: &Path) -> Diverged {
         .batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('on both')")
         .await
         .unwrap();
-    client.batch_execute(SCHEMA).await.unwrap();
+    client.batch_execute(schema).await.unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
 
@@ -399,4 +403,24 @@ async fn partial_copy_is_never_used() {
     same.address = b.replica.settings().address;
     let again = Replica::open(same).await.unwrap();
     assert_eq!(again.data(), Data::Broken);
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn manifest_without_loss_columns_has_only_primary_keys() {
+    let dir = temp_dir();
+    let schema = "CREATE TABLE orders (id text, total bigint, note text, undeclared text, PRIMARY KEY (id) INCLUDE (total));
+        CREATE TABLE items (id text, quantity bigint, region text)";
+    let Diverged { a, b, lost, _lease } = Box::pin(diverged_with(dir.path(), schema)).await;
+    a.replica.start().await.unwrap();
+    a.position().await;
+    Rewind::new(&a.replica, None)
+        .run(&b.upstream())
+        .await
+        .unwrap();
+
+    let file = archives(&a).remove(0).join(LOSSES_FILE);
+    let losses: LossManifest = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    let expected = serde_json::json!({"public.orders": [{"id": "o1", "xmin": lost.to_string()}]});
+    assert_eq!(serde_json::json!(losses.rows), expected);
 }
