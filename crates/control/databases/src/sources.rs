@@ -46,8 +46,8 @@ fn covers(status: &BackupStatus, time: Timestamp) -> bool {
     windows.any(|window| (window.from..=window.until).contains(&time))
 }
 
-/// Returns an explanation for the user if `target` is a time after a backup that is followed by a gap in the archive.
-/// Such a time is refused, because the start of the gap is unknown. Returns `None` for any other target.
+/// Returns an explanation for the user if `target` is a time after a backup that is followed by a gap in the archive,
+/// and the time of the last commit before that gap is unknown. Returns `None` for any other target.
 fn explain_period_end(series: &Series, target: &RecoveryTarget) -> Option<&'static str> {
     let RecoveryTarget::Time(time) = target else {
         return None;
@@ -55,7 +55,7 @@ fn explain_period_end(series: &Series, target: &RecoveryTarget) -> Option<&'stat
 
     let mut backups = series.backups.iter();
     let previous = backups.rfind(|backup| backup.started_at < *time)?;
-    (previous.later_gaps > 0).then_some(
+    (previous.later_gaps > 0 && previous.reaches_until.is_none()).then_some(
         "a period before a gap ends at its last backup, because the time at which the gap begins is unknown",
     )
 }

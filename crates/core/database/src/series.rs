@@ -68,6 +68,10 @@ pub struct BackupSet {
     pub verified_at: Option<Timestamp>,
     /// The number of gaps in the WAL archive after this backup. Point-in-time recovery cannot cross a gap.
     pub later_gaps: usize,
+    /// The latest time that recovery from this backup reaches before the next gap, if that time is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub reaches_until: Option<Timestamp>,
 }
 
 impl BackupSet {
@@ -192,14 +196,16 @@ impl Series {
     }
 
     /// The restorable periods, oldest first. `archived_until` is the time of the last archived commit, which only the
-    /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
+    /// primary knows. Without it, and before a gap of unknown time, WAL is certain to exist only up to the last backup.
     pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
         let window = |run: &[BackupSet]| {
             let first = run.iter().find(|backup| backup.is_intact())?;
             let last = run.last()?;
             let until = match archived_until {
                 Some(archived) if last.later_gaps == 0 => archived.max(last.started_at),
-                _ => last.started_at,
+                _ => last
+                    .reaches_until
+                    .map_or(last.started_at, |time| time.max(last.started_at)),
             };
             (first.finished_at <= until).then_some(RecoveryWindow {
                 from: first.finished_at,
@@ -304,6 +310,7 @@ mod tests {
             has_damaged_files: false,
             verified_at: None,
             later_gaps,
+            reaches_until: None,
         };
         Series {
             backups: backups.iter().map(backup).collect(),
@@ -346,6 +353,18 @@ mod tests {
                 .base_backup(&RecoveryTarget::Backup("0".to_owned()))
                 .is_ok()
         );
+    }
+
+    #[test]
+    fn times_before_a_gap_stay_restorable() {
+        let mut series = series(&[(2, 1), (30, 0)]);
+        series.backups[0].reaches_until = Some(at(9));
+
+        let base = |hour| {
+            let backup = series.base_backup(&RecoveryTarget::Time(at(hour)));
+            backup.ok().map(|backup| backup.label.as_str())
+        };
+        assert_eq!([8, 9, 10].map(base), [Some("2"), Some("2"), None]);
     }
 
     #[test]

@@ -438,7 +438,7 @@ impl Archiver {
         self.archive(true).await.map(drop)
     }
 
-    /// Reads every backup and WAL segment of the series, and records in the repository which of them are damaged or
+    /// Reads every backup and WAL segment of the unit, and records in the repository which of them are damaged or
     /// missing. Archiving and backups continue meanwhile. Returns [`Series::damage`], and a description of the backups
     /// that were found to be deleted.
     ///
@@ -459,6 +459,8 @@ impl Archiver {
                 damage.extend(Box::pin(self.report_deleted_backups(stanza)).await?);
                 Box::pin(self.verify_stanza(stanza)).await?;
             }
+            let current = parse_stanza_name(&newest).0;
+            damage.extend(Box::pin(self.repository.verify_replaced(current)).await?);
             *last_start = Some(started_at);
         }
 
@@ -779,6 +781,7 @@ impl Archiver {
             self.repository
                 .annotate(&destination.stanza, label, &format!("{GAP}{start}={end}"))
                 .await?;
+            Box::pin(self.repository.date_gaps(&destination.stanza)).await;
         }
 
         Ok(())

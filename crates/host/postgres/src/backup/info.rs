@@ -18,6 +18,8 @@ pub(super) const VERIFIED: &str = "verified";
 pub(super) const SUPERSEDES: &str = "supersedes";
 /// Prefix of the annotation `gap-START=END`, which records WAL that is missing from the archive, in bytes.
 pub(super) const GAP: &str = "gap-";
+/// Prefix of the annotation `until-START=TIME`, the latest time that recovery reaches before the gap at the byte `START`.
+pub(super) const UNTIL: &str = "until-";
 /// The annotation of a backup in which a verification has found a damaged or missing file.
 pub(super) const DAMAGED: &str = "damaged";
 
@@ -191,6 +193,14 @@ impl Stanza {
         gaps
     }
 
+    /// The latest time that recovery reaches before the gap that begins at `start`, if an annotation records that time.
+    pub(super) fn time_before(&self, start: Lsn) -> Option<Timestamp> {
+        let key = format!("{UNTIL}{}", start.0);
+        self.backup
+            .iter()
+            .find_map(|backup| backup.annotation.get(&key)?.parse().ok())
+    }
+
     /// Converts the stanza to a series with only the restorable backups: backups that lie on `history`, and whose own
     /// WAL is archived. `history` must be the timeline history at the archive's end.
     pub(super) fn to_series(&self, history: &History) -> Series {
@@ -238,6 +248,10 @@ impl Stanza {
                     .get(VERIFIED)
                     .and_then(|time| time.parse().ok()),
                 later_gaps: later_gaps(&(info.lsn.start..info.lsn.stop), &gaps)?,
+                reaches_until: gaps
+                    .iter()
+                    .find(|gap| gap.start >= info.lsn.stop)
+                    .and_then(|gap| self.time_before(gap.start)),
             })
         };
 

@@ -11,6 +11,7 @@ mod adoption;
 mod archiver;
 mod batch;
 mod copies;
+mod gap_times;
 mod history_files;
 mod info;
 mod masked;

@@ -5,7 +5,7 @@
 //! 2. `pgbackrest verify` reads every segment and every file of every backup, and compares their checksums.
 //!
 //! For example, backup A ends in segment 3, backup B starts in segment 9, and segment 5 is deleted. Step 1 records a gap at
-//! segment 5, so the recovery window begins with B. If segment 5 is put back, the next complete verification removes the gap.
+//! segment 5, so the times between that segment and B are not restorable. If segment 5 is put back, the next complete verification removes the gap.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -238,7 +238,47 @@ impl Repository {
             self.annotate(name, label, pair).await?;
         }
 
-        Ok(!changes.is_empty())
+        let has_new_times = Box::pin(self.date_gaps(name)).await;
+        Ok(has_new_times || !changes.is_empty())
+    }
+
+    /// Verifies each series of the unit other than `current`, because restores to earlier times read those series.
+    /// Records the damage in the repository, and returns a description of each damage and each failure.
+    pub(super) async fn verify_replaced(
+        &self,
+        current: &str,
+    ) -> Result<Vec<String>, PostgresError> {
+        let mut damage = Vec::new();
+        for name in self.secret_versions().await?.into_keys() {
+            if name == current {
+                continue;
+            }
+
+            let outcome = Box::pin(self.verify_series(&name)).await;
+            let causes = outcome.unwrap_or_else(|error| vec![error.chain()]);
+
+            // The series may have expired meanwhile.
+            if !causes.is_empty() && self.secret_versions().await?.contains_key(&name) {
+                let describe =
+                    |cause| format!("in the series {name} of a replaced database, {cause}");
+                damage.extend(causes.into_iter().map(describe));
+            }
+        }
+
+        Ok(damage)
+    }
+
+    /// Verifies a series to which nothing is archived, and returns its damage.
+    async fn verify_series(&self, name: &str) -> Result<Vec<String>, PostgresError> {
+        for part in self.parts(name).await?.0 {
+            if let Some(mut findings) = self.find_missing_segments(&part.series.name).await? {
+                let outcome = self.find_damaged_files(&mut findings).await;
+                self.record(&findings).await?;
+                outcome?;
+            }
+        }
+
+        Ok(self.series(name).await?.damage())
     }
 }
 

@@ -342,3 +342,57 @@ async fn damaged_or_deleted_backup_is_never_chosen() {
     assert!(!unit.is_restorable(differential.finished_at));
     assert_eq!(unit.verify().await, [""; 0]);
 }
+
+#[tokio::test]
+#[ignore = "extended: several backups and restores"]
+async fn time_before_a_missing_segment_stays_restorable() {
+    let unit = Box::pin(Unit::start()).await;
+    unit.back_up(BackupType::Full).await;
+    unit.deposit(77).await;
+    let time = Timestamp::now();
+    unit.archived_deposit(33).await;
+    let (_, file) = unit.archived_deposit(1).await;
+    unit.archived_deposit(2).await;
+
+    fs::remove_file(file).unwrap();
+    assert_eq!(unit.verify().await.len(), 1);
+    assert!(unit.is_restorable(time));
+    assert_eq!(
+        unit.restored_sum(RecoveryTarget::Time(time)).await.unwrap(),
+        77
+    );
+}
+
+#[tokio::test]
+#[ignore = "extended: several backups and restores"]
+async fn verification_reads_the_series_of_a_replaced_database() {
+    let unit = Box::pin(Unit::start()).await;
+    unit.back_up(BackupType::Full).await;
+    let (segment, file) = unit.archived_deposit(77).await;
+    unit.archived_deposit(33).await;
+
+    // A copy of the series stands for the series of a replaced database.
+    let current = unit.archiver.status().series.unwrap().name;
+    let archive = file
+        .ancestors()
+        .find(|dir| dir.ends_with(&current))
+        .unwrap();
+    let root = archive.ancestors().nth(2).unwrap();
+    for kind in ["archive", "backup"] {
+        let mut copy = std::process::Command::new("cp");
+        copy.args(["-a", &current, "7-0"])
+            .current_dir(root.join(kind));
+        assert!(copy.status().unwrap().success());
+    }
+    assert_eq!(unit.verify().await, [""; 0]);
+
+    damage(
+        &archive
+            .with_file_name("7-0")
+            .join(file.strip_prefix(archive).unwrap()),
+    );
+    let expected = format!(
+        "in the series 7-0 of a replaced database, the WAL segment {segment} is damaged or missing"
+    );
+    assert_eq!(unit.verify().await, [expected]);
+}
