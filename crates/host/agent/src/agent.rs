@@ -449,10 +449,16 @@ impl Agent {
             }
         }
 
+        let upstream = dujiang_postgres::upstream_version(&settings.dir);
+        let version = if driver::takes_upstream_version(unit) {
+            upstream.as_deref()
+        } else {
+            unit.version()
+        };
         let failure = installed
             .and_then(|()| {
                 self.installation
-                    .select(&self.alternatives, unit.version(), &settings.dir)
+                    .select(&self.alternatives, version, &settings.dir)
             })
             .map(|installation| settings.installation = installation)
             .err();

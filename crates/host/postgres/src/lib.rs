@@ -58,7 +58,7 @@ pub use logical::divergence::DivergenceMonitor;
 pub use masking::maskable_tables;
 pub use programs::installation::Installation;
 pub use replica::Replica;
-pub use replication::standby::WalCompatibility;
+pub use replication::standby::{WalCompatibility, upstream_version};
 pub use rewind::Rewind;
 pub use server::postmaster::PostmasterWatch;
 pub use space::{SpaceLimits, SpaceStatus};

@@ -56,6 +56,10 @@ pub struct Replica {
     pub(crate) unlogged_tables: Mutex<Vec<String>>,
     /// The collations, extensions and build options of the database, as of their last inspection.
     pub(crate) dependencies: Mutex<Vec<DataDependency>>,
+    /// The guard's token of the last server whose start was followed by an inspection of the dependencies.
+    pub(crate) inspected_run: Mutex<Option<String>>,
+    /// Whether this replica has no data, and its upstream runs another major version than this replica's programs.
+    pub(crate) needs_other_version: AtomicBool,
     /// The progress of the current or last rewind, clone or rebuild.
     pub(crate) repair: Mutex<Repair>,
     /// What the last check of a primary's size has found.
@@ -115,6 +119,8 @@ impl Replica {
             lease_lost: Mutex::new(None),
             unlogged_tables: Mutex::default(),
             dependencies: Mutex::default(),
+            inspected_run: Mutex::default(),
+            needs_other_version: AtomicBool::default(),
             repair: Mutex::default(),
             space: Mutex::default(),
             has_inherited_restriction: AtomicBool::default(),

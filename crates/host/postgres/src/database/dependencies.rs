@@ -104,6 +104,27 @@ impl Replica {
         Ok(dependencies)
     }
 
+    /// Inspects the dependencies once after each start of the server, unless the database is known to use no library's
+    /// collation. A server loads ICU when it starts, so that is the moment at which a package update takes effect.
+    pub(crate) async fn inspect_after_start(&self, session: &Session) {
+        let token = self.current_run().map(|run| run.token);
+        if *lock(&self.inspected_run) == token {
+            return;
+        }
+
+        let may_sort_differently = {
+            let known = lock(&self.dependencies);
+            known.is_empty()
+                || known
+                    .iter()
+                    .any(|entry| matches!(entry.kind, DependencyKind::Collation))
+        };
+        if may_sort_differently {
+            Box::pin(self.may_have_mismatch(session)).await;
+        }
+        *lock(&self.inspected_run) = token;
+    }
+
     /// Inspects the dependencies again if an extension was created since the last inspection. A standby whose host lacks
     /// the extension's package thus stops being a target for moves within seconds.
     pub(crate) async fn inspect_new_extensions(

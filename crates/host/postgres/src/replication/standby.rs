@@ -1,6 +1,7 @@
 //! Actions of a standby: comparing its WAL with an upstream's, following that upstream, and detaching from it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_pki::Identity;
@@ -30,6 +31,18 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// First minor releases with the fix that [`Replica::recovers_torn_record`] needs. Later major versions all
 /// have it.
 const TORN_RECORD_FIX: [(u32, u32); 3] = [(15, 11), (16, 7), (17, 3)];
+
+/// The file in a replica's directory that holds the result of [`upstream_version`].
+const UPSTREAM_VERSION_FILE: &str = "upstream-version";
+
+/// The major version of the upstream that the replica in `dir` could not clone with its own programs. `None` if there was
+/// no such upstream, or if the replica has data.
+pub fn upstream_version(dir: &Path) -> Option<String> {
+    if exchange::major_version(dir).is_some() {
+        return None;
+    }
+    std::fs::read_to_string(dir.join(UPSTREAM_VERSION_FILE)).ok()
+}
 
 /// Whether a replica can stream from an upstream server with the WAL that it has, or must first be rewound or cloned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,9 +214,22 @@ impl Replica {
             return Ok(());
         }
 
+        if exchange::major_version(&self.settings.dir).is_none() {
+            let file = self.settings.dir.join(UPSTREAM_VERSION_FILE);
+            self.settings
+                .installation
+                .write_private(&file, &major.to_string())?;
+            self.needs_other_version.store(true, Ordering::Relaxed);
+        }
+
         Err(PostgresError::State(format!(
             "the upstream runs PostgreSQL {major}, but this replica runs {installed}"
         )))
+    }
+
+    /// Whether the replica can clone its upstream only after it is opened again with the programs of [`upstream_version`].
+    pub fn needs_other_version(&self) -> bool {
+        self.needs_other_version.load(Ordering::Relaxed)
     }
 
     /// The LSN at which the local WAL diverges from the upstream's, if it does.

@@ -193,6 +193,13 @@ impl Replica {
         }
 
         if row.is_standby {
+            // Every server starts as a standby, so the election that follows knows of a changed library. An inspection
+            // that keeps timing out must not hide the replica, and is left to the periodic maintenance.
+            if self.observation_timeouts.load(Ordering::Relaxed) < TIMEOUTS_PER_SESSION - 1 {
+                self.inspect_after_start(&session).await;
+            } else {
+                *lock(&self.inspected_run) = self.current_run().map(|run| run.token);
+            }
             self.standby(&row)
         } else {
             self.primary(&session, &row).await

@@ -230,3 +230,53 @@ async fn restore_reindexes_first_and_amcheck_finds_a_damaged_page() {
     let (_, corrupt) = Box::pin(check_copy()).await;
     assert!(corrupt.contains(&"app.public.payee".to_owned()));
 }
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn first_observation_after_a_start_reports_a_changed_library() {
+    let dir = temp_dir();
+    let (node, lease) = Box::pin(crate::fixtures::primary(dir.path(), "a", &set(0, &[]))).await;
+    node.replica.open_admission().await.unwrap();
+    run_as(&node, "dujiang", "CREATE COLLATION public.names (provider = icu, locale = 'en'); CREATE TABLE public.payee (name text COLLATE public.names)").await;
+    assert_eq!(mismatches(&node.replica).await, [""; 0]);
+
+    run_as(&node, "dujiang", CHANGE_LIBRARY).await;
+    node.replica
+        .stop_gracefully(crate::support::TIMEOUT)
+        .await
+        .unwrap();
+    drop(lease);
+    node.replica.start().await.unwrap();
+    node.position().await;
+
+    let reported = node.replica.health().dependencies;
+    assert!(
+        reported.iter().any(DataDependency::is_mismatched),
+        "{reported:?}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "extended: needs two major versions of PostgreSQL"]
+async fn new_replica_takes_the_major_version_of_its_upstream() {
+    let dir = temp_dir();
+    let (a, _lease) = Box::pin(run_on(dir.path(), "18.1", 1)).await;
+    let mut settings = settings(dir.path(), "b");
+    let host = settings.installation.clone();
+    settings.installation = host.with_binaries("/usr/lib/postgresql/15/bin".into());
+
+    let b = Node::with(settings.clone()).await;
+    b.replica.copy_from(&a.upstream()).await.unwrap_err();
+    assert!(b.replica.needs_other_version());
+    drop(b);
+
+    let alternatives = [("18.1".to_owned(), release("18.1"))].into();
+    let version = dujiang_postgres::upstream_version(&settings.dir);
+    let selected = settings
+        .installation
+        .select(&alternatives, version.as_deref(), &settings.dir);
+    settings.installation = selected.unwrap();
+
+    let b = Node::with(settings).await;
+    b.replica.copy_from(&a.upstream()).await.unwrap();
+}

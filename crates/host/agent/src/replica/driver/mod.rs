@@ -11,4 +11,4 @@ mod urgency;
 
 pub(crate) use event_loop::spawn;
 pub(crate) use member_names::member_name;
-pub(crate) use state::ReplicaContext;
+pub(crate) use state::{ReplicaContext, takes_upstream_version};

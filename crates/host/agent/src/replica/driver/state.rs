@@ -148,6 +148,12 @@ pub(super) struct ReplicaDriver {
     pub(super) revision: Option<Revision>,
 }
 
+/// Whether a replica of `unit` that has no data takes its major version from its upstream. Around a major upgrade, the
+/// upstream's address may lead to the unit's other database.
+pub(crate) fn takes_upstream_version(unit: &Unit) -> bool {
+    unit.version().is_none() && unit.status.link().is_none() && unit.status.exchange().is_none()
+}
+
 impl ReplicaDriver {
     pub(super) fn new(
         replica: Arc<Replica>,
@@ -241,7 +247,7 @@ impl ReplicaDriver {
             exchange.is_some_and(|exchange| exchange.peer == self.handle.unit)
         };
 
-        let status = match resources.unit_on(&self.handle.unit, &self.handle.host) {
+        let unit = match resources.unit_on(&self.handle.unit, &self.handle.host) {
             _ if !resources.is_current(&self.handle.unit) => return None,
             None if resources.units.values().any(takes_over) => return Some(EXCHANGE),
             None => {
@@ -250,13 +256,18 @@ impl ReplicaDriver {
                     "the unit has no replica on this host any more",
                 ));
             }
-            Some(unit) => &unit.status,
+            Some(unit) => unit,
         };
+        let status = &unit.status;
         if status.exchange_after(self.local.epoch_seen).is_some() {
             return Some(EXCHANGE);
         }
         if status.supersedes(self.local.epoch_seen) {
             return Some((Action::StopNow, "a copy replaces the unit's database"));
+        }
+
+        if self.replica.needs_other_version() && takes_upstream_version(unit) {
+            return Some((Action::StopNow, "the primary runs another major version"));
         }
 
         let is_standby =
