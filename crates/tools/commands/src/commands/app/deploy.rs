@@ -179,7 +179,8 @@ pub(super) async fn promote(
             .unwrap_or_default(),
         stage: run.scope().name().to_owned(),
     };
-    Ok(client.submit(&params).await?)
+    let request = client.submission(&OperationSpec::new(&params));
+    Ok(request.json().await?)
 }
 
 /// Polls an operation, without output, until it has succeeded or `is_enough` returns true for it. Returns an error if
