@@ -405,12 +405,6 @@ impl Replica {
         }
     }
 
-    /// Rotates PostgreSQL's server log if the log exceeds 16 MiB. Only a guard (PostgreSQL's parent process) of version
-    /// 0.1 lets the log grow that far.
-    pub fn rotate_log(&self) -> io::Result<()> {
-        dujiang_service::process::rotate(&self.log_file())
-    }
-
     /// Tells the guard that the primary may run until `until_ms`, in milliseconds of `CLOCK_BOOTTIME`. Fails if
     /// PostgreSQL is not running, or the guard does not answer or refuses, for example because the lease has already
     /// expired.
