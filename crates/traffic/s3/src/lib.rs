@@ -28,6 +28,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 mod upstream;
+mod whole_checksum;
 
 use std::io;
 use std::net::SocketAddr;

@@ -6,7 +6,8 @@
 //! stored.
 //!
 //! A store that is told of a multipart upload's checksum demands it with each part. The store therefore learns of no
-//! checksum of a multipart upload: neither at the creation, nor with a part, nor at the completion.
+//! checksum of a multipart upload: neither at the creation, nor with a part, nor at the completion. The gateway verifies
+//! the checksum of the whole object too.
 
 use std::sync::{Arc, Mutex};
 
@@ -21,6 +22,7 @@ use crate::checksum::{CHECKSUM_PREFIX, Checksum};
 use crate::chunked::Decoder;
 use crate::error::Error;
 use crate::request::{DECODED_LENGTH, S3Request, TRAILER};
+use crate::whole_checksum::WholeChecksum;
 
 /// The size limit of an XML request body, such as a list of keys or parts.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 2 << 20;
@@ -35,6 +37,8 @@ pub(crate) struct Payload {
     pub(crate) length: u64,
     pub(crate) body: Body,
     pub(crate) verdict: Verdict,
+    /// The checksum of the object that the request completes, which the caller must verify.
+    pub(crate) whole: Option<WholeChecksum>,
 }
 
 /// What the gateway has found when it reached the end of a body.
@@ -95,11 +99,12 @@ impl Payload {
             length,
             body,
             verdict,
+            whole: None,
         };
         if is_post && request.query.contains_key("uploadId") {
             request.headers.remove(PAYLOAD_HASH);
             request.headers.remove("content-md5");
-            return payload.without_part_checksums().await;
+            return payload.without_part_checksums(received).await;
         }
         Ok(payload)
     }
@@ -114,6 +119,7 @@ impl Payload {
                     length: self.length,
                     body: Body::from_stream(stream::iter([Ok(first)]).chain(pieces)),
                     verdict: self.verdict,
+                    whole: self.whole,
                 });
             }
         }
@@ -123,12 +129,13 @@ impl Payload {
     }
 
     /// Removes the checksums from the list of parts with which a program completes an upload.
-    async fn without_part_checksums(self) -> Result<Self, Error> {
+    async fn without_part_checksums(self, received: &HeaderMap) -> Result<Self, Error> {
         let bytes = to_bytes(self.body, DOCUMENT_BYTES_MAX).await;
         let mut document =
             String::from_utf8(bytes.map_err(|_| Error::Invalid(WRONG_LENGTH))?.into())
                 .map_err(|_| Error::Invalid("the document is not UTF-8"))?;
 
+        let whole = WholeChecksum::of(received, &document)?;
         for algorithm in ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"] {
             document = xml::replace(&document, &format!("Checksum{algorithm}"), |_| None);
         }
@@ -136,6 +143,7 @@ impl Payload {
             length: document.len() as u64,
             body: document.into(),
             verdict: self.verdict,
+            whole,
         })
     }
 }

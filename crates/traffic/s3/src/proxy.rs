@@ -1,5 +1,6 @@
 //! Serves a program's request: authentication, quota, and the exchange with the store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
@@ -28,6 +29,7 @@ use crate::paths::PathChecks;
 use crate::payload::{DOCUMENT_BYTES_MAX, Payload};
 use crate::request::{Operation, S3Request, check_key, parse_query};
 use crate::upstream::send;
+use crate::whole_checksum::{WholeChecksum, part_sizes};
 
 /// The most objects that one `DeleteObjects` request may list, as in Amazon S3.
 const DELETIONS_MAX: usize = 1_000;
@@ -192,6 +194,46 @@ async fn list(
     Ok(([(header::CONTENT_TYPE, xml::MEDIA_TYPE)], document).into_response())
 }
 
+/// Fails unless `whole` is the checksum of the object that `completion` would create. Returns the store's response if the
+/// store does not list the upload's parts, as for an unknown upload.
+async fn verify_whole(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    completion: &S3Request,
+    whole: &WholeChecksum,
+) -> Result<Option<Response>, Error> {
+    if whole.matches_composite() {
+        return Ok(None);
+    }
+
+    let upload = completion.query.get("uploadId").map_or("", String::as_str);
+    let mut sizes = BTreeMap::new();
+    loop {
+        let marker: u64 = sizes.keys().next_back().copied().unwrap_or_default();
+        let request = S3Request::new(Method::GET, &completion.key)
+            .with("uploadId", upload)
+            .with("part-number-marker", &marker.to_string());
+        let response = list(gateway, bucket, "", request).await?;
+        if !response.status().is_success() {
+            return Ok(Some(response));
+        }
+
+        let page = to_bytes(response.into_body(), DOCUMENT_BYTES_MAX).await;
+        let page = page.map_err(|_| Error::Incomplete)?;
+        let known = sizes.len();
+        sizes.extend(part_sizes(&String::from_utf8_lossy(&page)));
+        if sizes.len() == known {
+            break;
+        }
+    }
+
+    if whole.matches_full(&sizes) {
+        Ok(None)
+    } else {
+        Err(Error::BadDigest)
+    }
+}
+
 async fn forward(
     gateway: &Gateway,
     bucket: &Bucket,
@@ -208,6 +250,12 @@ async fn forward(
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
         paths.check_request(&request, payload.length).await?;
+    }
+
+    if let Some(whole) = payload.whole.take()
+        && let Some(refusal) = Box::pin(verify_whole(gateway, bucket, &request, &whole)).await?
+    {
+        return Ok(refusal);
     }
 
     let starts_upload = method == Method::POST && request.query.contains_key("uploads");
