@@ -9,6 +9,7 @@ mod receiver;
 mod request;
 mod series;
 mod spans;
+mod statements;
 #[cfg(test)]
 mod tests;
 

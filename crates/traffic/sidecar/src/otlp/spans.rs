@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::attributes::{self, ATTRIBUTES_MAX, NAME_BYTES_MAX};
 use super::request::DropReason;
+use super::statements::{without_literals, without_values};
 
 const VALUE_BYTES_MAX: usize = 2 << 10;
 /// Kubernetes' container runtimes split longer lines.
@@ -23,6 +24,20 @@ const OMITTED: [&str; 6] = [
     "url.full",
     "url.query",
 ];
+/// The starts of the names of further attributes that are not stored, because they have the values of a statement.
+const OMITTED_PREFIXES: [&str; 9] = [
+    "db.elasticsearch.path_parts",
+    "db.mysql.values",
+    "db.operation.parameter",
+    "db.postgresql.values",
+    "db.query.parameter",
+    "db.sql.parameter",
+    "db.statement.",
+    "graphql.variables",
+    "pgx.query.parameter",
+];
+/// The attributes that are stored without their values.
+const STATEMENTS: [&str; 3] = ["db.query.text", "db.statement", "graphql.document"];
 
 /// Formats a span as one line without a line break. The line's time is the end of the span.
 pub(super) fn log_line(span: &Span) -> Result<String, DropReason> {
@@ -40,10 +55,13 @@ pub(super) fn log_line(span: &Span) -> Result<String, DropReason> {
         SpanKind::Internal | SpanKind::Unspecified => "internal",
     };
 
+    let system = attributes::find(&span.attributes, "db.system.name")
+        .or_else(|| attributes::find(&span.attributes, "db.system"))
+        .unwrap_or_default();
     let mut line = json!({
         "timestamp": end.to_string(),
         "level": "DEBUG",
-        "message": truncated(&span.name, NAME_BYTES_MAX),
+        "message": truncated(&name_without_values(span, &system), NAME_BYTES_MAX),
         "trace": hexadecimal_id(&span.trace_id, 16).ok_or(DropReason::Invalid)?,
         "span_id": hexadecimal_id(&span.span_id, 8).ok_or(DropReason::Invalid)?,
         "parent_id": hexadecimal_id(&span.parent_span_id, 8),
@@ -64,15 +82,35 @@ pub(super) fn log_line(span: &Span) -> Result<String, DropReason> {
         .into_iter()
         .flat_map(|event| &event.attributes)
         .chain(&span.attributes)
-        .filter(|attribute| !OMITTED.contains(&attribute.key.as_str()))
+        .filter(|attribute| !is_omitted(&attribute.key))
         .filter_map(|attribute| Some((field_name(&attribute.key), attributes::text(attribute)?)));
-    for (name, value) in stored.take(ATTRIBUTES_MAX) {
+    for (name, mut value) in stored.take(ATTRIBUTES_MAX) {
+        if STATEMENTS.contains(&name.as_str()) {
+            value = without_values(&value, &system);
+        }
         line[name] = truncated(&value, VALUE_BYTES_MAX).into();
     }
 
     Some(line.to_string())
         .filter(|line| line.len() < LINE_BYTES_MAX)
         .ok_or(DropReason::TooLarge)
+}
+
+fn is_omitted(key: &str) -> bool {
+    OMITTED.contains(&key) || OMITTED_PREFIXES.iter().any(|start| key.starts_with(start))
+}
+
+/// Some libraries name a span after its statement, or after the start of its statement.
+fn name_without_values(span: &Span, system: &str) -> String {
+    let statement = STATEMENTS
+        .iter()
+        .find_map(|key| attributes::find(&span.attributes, key));
+
+    match statement {
+        None => span.name.clone(),
+        Some(statement) if statement.starts_with(&span.name) => without_values(&span.name, system),
+        Some(_) => without_literals(&span.name, system),
+    }
 }
 
 /// The name of an attribute's field. A dot distinguishes attributes from the line's own fields, such as `trace`.
@@ -95,4 +133,38 @@ fn truncated(text: &str, bytes: usize) -> String {
         return text.to_owned();
     }
     format!("{}…", &text[..text.floor_char_boundary(bytes)])
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry_proto::tonic::common::v1::any_value::Value;
+    use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
+
+    use super::*;
+
+    #[test]
+    fn line_has_no_value_of_a_statement() {
+        for (name, key, value) in [
+            ("query SELECT 'Lei'", "db.statement", "SELECT 'Lei'"),
+            ("GET Lei", "db.query.text", "GET Lei"),
+            ("SELECT", "db.query.parameter.0", "Lei"),
+        ] {
+            let mut span = Span {
+                name: name.to_owned(),
+                trace_id: vec![1; 16],
+                span_id: vec![1; 8],
+                attributes: vec![KeyValue::default()],
+                ..Span::default()
+            };
+            span.attributes[0].key.push_str(key);
+            span.attributes[0].value = Some(AnyValue {
+                value: Some(Value::StringValue(value.to_owned())),
+            });
+
+            assert!(
+                log_line(&span).is_ok_and(|line| !line.contains("Lei")),
+                "{name}"
+            );
+        }
+    }
 }
