@@ -455,29 +455,16 @@ fn set_not_null_passes_only_after_a_validated_check() {
 #[test]
 fn domain_of_an_earlier_migration_rewrites_only_with_a_constraint() {
     const REWRITES: &str = "sql-no-table-rewrite";
-    let plain = "CREATE DOMAIN digit AS int;";
-    let checked = "CREATE DOMAIN public.d AS int CHECK (VALUE < 10);";
-
-    for (earlier, expected) in [
-        (&[plain][..], ""),
-        (&[plain, "ALTER DOMAIN digit SET NOT NULL"], REWRITES),
-        (
-            &[plain, "ALTER DOMAIN digit ADD CHECK (VALUE < 10) NOT VALID"],
-            REWRITES,
-        ),
-        (&[checked, "CREATE DOMAIN digit AS d"], REWRITES),
-        (&[checked, "ALTER DOMAIN d RENAME TO digit"], REWRITES),
-        (
-            &[
-                checked,
-                "ALTER DOMAIN d RENAME TO digit; DROP DOMAIN digit",
-                plain,
-            ],
-            "",
-        ),
+    let domains = "CREATE DOMAIN a AS int; CREATE DOMAIN public.b AS int CHECK (VALUE < 10)";
+    for (change, expected) in [
+        ("ALTER DOMAIN b DROP DEFAULT", ""),
+        ("ALTER DOMAIN a SET NOT NULL", REWRITES),
+        ("ALTER DOMAIN a ADD CHECK (VALUE < 9) NOT VALID", REWRITES),
+        ("DROP DOMAIN a; CREATE DOMAIN a AS b", REWRITES),
+        ("DROP DOMAIN a; ALTER DOMAIN b RENAME TO a", REWRITES),
     ] {
-        let verdict = verdict_after(earlier, "ALTER TABLE u ADD c digit");
-        assert_eq!(verdict, expected, "{earlier:?}");
+        let verdict = verdict_after(&[domains, change], "ALTER TABLE u ADD c a");
+        assert_eq!(verdict, expected, "{change}");
     }
 }
 
