@@ -70,6 +70,24 @@ impl<R: Read + Seek> Archive<R> {
         Ok(bytes)
     }
 
+    /// The content of a file in the first library that has the file, in the order of the class path; empty if no library
+    /// has the file.
+    pub(super) fn bytes_in_library(&mut self, path: &str) -> io::Result<Vec<u8>> {
+        let mut entries = self.paths();
+        entries.retain(|entry| library_name(entry).is_some());
+        entries.sort_by_key(|entry| self.entries[entry]);
+
+        for entry in entries {
+            // A file among the libraries need not be an archive.
+            if let Ok(mut library) = Archive::new(Cursor::new(self.bytes(&entry)?))
+                && library.entries.contains_key(path)
+            {
+                return library.bytes(path);
+            }
+        }
+        Ok(Vec::new())
+    }
+
     /// The bytes of an entry, such as a class, as text in which ASCII names can be searched.
     pub(super) fn text(&mut self, path: &str) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&self.bytes(path)?).into_owned())

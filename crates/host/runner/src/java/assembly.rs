@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 use super::archive::{Archive, library_name};
 use super::tools::{self, OPENTELEMETRY_AGENT, TOMCAT_9, TOMCAT_10};
-use super::{jdk, maven, spring};
+use super::{dubbo, jdk, maven, spring};
 use crate::error::{JavaError, RunError};
 
 /// A service with Feign, `MyBatis` and Flyway needs about 20 CPU seconds to start, and may have a fraction of a core.
@@ -55,7 +55,11 @@ impl Assembler<'_> {
             digest_of_inputs(&dir, project)?,
             project.document,
             jdk::home(slice::from_ref(project))?,
-            [env!("CARGO_PKG_VERSION"), include_str!("spring.yaml")],
+            [
+                env!("CARGO_PKG_VERSION"),
+                include_str!("spring.yaml"),
+                dubbo::DEFAULTS
+            ],
             [
                 OPENTELEMETRY_AGENT.version,
                 TOMCAT_9.version,
@@ -102,6 +106,10 @@ impl Assembler<'_> {
             }
             // The archive stays in place, because its `Class-Path` is relative.
             Some(_) => {
+                // The team's own options follow, and so override this option.
+                if let Some(option) = dubbo::configure_jar(&mut archive, &dir)? {
+                    command.insert(1, option);
+                }
                 command.extend(["-jar".to_owned(), name.clone()]);
                 packaged.push(name);
             }
@@ -188,7 +196,8 @@ impl Assembler<'_> {
             }
         }
 
-        archive.unpack(dir, |path| Some(place(path)))
+        archive.unpack(dir, |path| Some(place(path)))?;
+        dubbo::configure_unpacked(archive, dir)
     }
 
     /// Installs Tomcat beside an unpacked WAR, and returns the arguments of `java` that start Tomcat.

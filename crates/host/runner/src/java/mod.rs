@@ -2,6 +2,7 @@
 
 mod archive;
 mod assembly;
+mod dubbo;
 pub(crate) mod jdk;
 pub(crate) mod maven;
 mod spring;

@@ -11,7 +11,7 @@ use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
 use super::assembly::Assembler;
-use super::{jdk, maven, spring, tools};
+use super::{dubbo, jdk, maven, spring, tools};
 
 const MANIFEST: (&str, &[u8]) = (
     "META-INF/MANIFEST.MF",
@@ -92,6 +92,49 @@ fn spring_boot_module_becomes_an_ordinary_project() {
 
     let consumer = assemble("module: web, singleton: true").project.template();
     assert!(consumer.command.is_empty() && consumer.processes["java"].singleton);
+}
+
+#[test]
+fn dubbo_repeats_no_call_unless_the_program_says_so() {
+    let own = "dubbo.consumer.retries=1";
+    let library = zip(&[("dubbo.properties", own.as_bytes())]);
+    let boot =
+        |entry: (&str, &[u8])| zip(&[MANIFEST, ("BOOT-INF/lib/dubbo-3.3.0.jar", b""), entry]);
+    let unpacked = ".java/app/BOOT-INF/classes/dubbo.properties";
+    let shaded = zip(&[
+        ("META-INF/MANIFEST.MF", b"Main-Class: A"),
+        ("org/apache/dubbo/common/URL.class", b""),
+        ("dubbo.properties", own.as_bytes()),
+    ]);
+
+    for (archive, path, rest) in [
+        (boot(("A.class", own.as_bytes())), unpacked, ""),
+        (
+            boot(("BOOT-INF/classes/dubbo.properties", own.as_bytes())),
+            unpacked,
+            own,
+        ),
+        (
+            boot(("BOOT-INF/lib/common-1.jar", library.as_slice())),
+            unpacked,
+            own,
+        ),
+        (shaded, ".java/dubbo.properties", own),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "web/target/web.jar", archive);
+        let web = project("module: web, routes: [{prefix: /}]");
+        let args = assembler(dir.path())
+            .assemble(&web)
+            .unwrap()
+            .project
+            .template()
+            .args;
+
+        let properties = fs::read_to_string(dir.path().join("web").join(path)).unwrap();
+        assert_eq!(properties, format!("{}{rest}", dubbo::DEFAULTS));
+        assert_eq!(args[0].ends_with(path), path != unpacked);
+    }
 }
 
 #[test]
