@@ -9,12 +9,12 @@ use dujiang_iaas::backups::{self, Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
 use dujiang_iaas::kinds::{DiskBackupContent, ProvisionState, ProvisionStatus};
 use dujiang_types::keys::KeyName;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress, find_owned};
 use crate::backup_objects::{self, BackupObjects, Manifest};
 use crate::export::Export;
-use crate::incus::{self, Error};
+use crate::incus::{self, Error, Incus, text};
 
 /// How long Incus keeps the temporary export file of a disk backup. The controller normally deletes the file at once,
 /// so this applies only if that deletion fails.
@@ -121,6 +121,15 @@ async fn take(
     };
     incus.require_staging_volume(member).await?;
 
+    // Only the driver `dir` enforces no limits. That driver has no atomic snapshots either, and exports the live files.
+    let pool = ctx.inventory.pools.get(disk.status.pool.as_str());
+    let needs_stop = pool.is_some_and(|pool| !pool.status.disk_limits_enforced);
+    let starts = if needs_stop {
+        Some(last_starts(&incus, &path, disk).await?)
+    } else {
+        None
+    };
+
     // A previous leader may have started the same export.
     let name = &backup.metadata.uid;
     let export = format!("{path}/backups/{name}");
@@ -141,7 +150,16 @@ async fn take(
     let written = Box::pin(objects.write(content, &mut download, bytes_max)).await;
 
     // Incus cannot cancel an export, so it must end before it is deleted.
-    let result = download.wait().await.and(written);
+    let mut result = download.wait().await.and(written);
+    if result.is_ok()
+        && let Some(before) = starts
+    {
+        match last_starts(&incus, &path, disk).await {
+            Ok(after) if after == before => {}
+            Ok(_) => result = Err(in_use()),
+            Err(error) => result = Err(error),
+        }
+    }
     if let Err(error) = incus.delete(&export).await {
         tracing::warn!(%error, export, "cannot delete an export before it expires");
     }
@@ -149,4 +167,56 @@ async fn take(
         objects.delete().await?;
     }
     result
+}
+
+fn in_use() -> Error {
+    Error::failed(
+        "the storage driver `dir` cannot copy a disk consistently while its machine runs; stop the machine, or ask an operator for a pool with another driver",
+    )
+}
+
+/// When each machine that has the disk at `path` was last started. Fails unless all these machines are stopped.
+async fn last_starts(incus: &Incus, path: &str, disk: Disk<'_>) -> incus::Result<Vec<Value>> {
+    let source = incus.get(path).await?;
+    if disk.machine_type.is_some() {
+        return Ok(vec![last_start(&source)?]);
+    }
+
+    let mut starts = Vec::new();
+    for machine in machine_paths(&source) {
+        starts.push(last_start(&incus.get(&machine).await?)?);
+    }
+    Ok(starts)
+}
+
+fn last_start(instance: &Value) -> incus::Result<Value> {
+    if instance["status"] == "Stopped" {
+        Ok(instance["last_used_at"].clone())
+    } else {
+        Err(in_use())
+    }
+}
+
+/// The paths of the instances to which a volume is attached.
+fn machine_paths(volume: &Value) -> Vec<String> {
+    let urls = volume["used_by"].as_array().into_iter().flatten();
+    urls.filter_map(|url| text(url).strip_prefix("/1.0/instances/"))
+        .filter_map(|rest| rest.split(['/', '?']).next())
+        .map(|name| format!("/instances/{name}"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn live_files_are_exported_only_while_their_machines_are_stopped() {
+        for (status, is_allowed) in [("Stopped", true), ("Running", false), ("Frozen", false)] {
+            assert_eq!(last_start(&json!({"status": status})).is_ok(), is_allowed);
+        }
+
+        let volume = json!({"used_by": ["/1.0/instances/web?project=a", "/1.0/profiles/default"]});
+        assert_eq!(machine_paths(&volume), ["/instances/web"]);
+    }
 }
