@@ -33,10 +33,11 @@ pub struct Limits {
     pub age: Duration,
 }
 
-impl From<TelemetryRetention> for Limits {
-    fn from(retention: TelemetryRetention) -> Self {
+impl Limits {
+    /// The limits of a data center's `retention`, for a store on a disk of `disk_bytes`.
+    pub fn new(retention: TelemetryRetention, disk_bytes: u64) -> Self {
         Self {
-            bytes: u64::from(retention.logs_gib) << 30,
+            bytes: retention.sizes(disk_bytes).logs << 30,
             age: Duration::from_secs(u64::from(retention.logs_days) * 24 * 60 * 60),
         }
     }
@@ -45,7 +46,7 @@ impl From<TelemetryRetention> for Limits {
 impl Default for Limits {
     /// Retains 4 GiB, which is about 15 million lines, for at most 14 days.
     fn default() -> Self {
-        TelemetryRetention::default().into()
+        Self::new(TelemetryRetention::default(), 0)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::gossip;
 use crate::inventory::Inventory;
 use crate::options::{Addresses, Options, TelemetryError};
 use crate::private_ca::{PrivateCa, write};
+use crate::storage_usage::disk_bytes;
 use crate::takeover::Peers;
 
 /// How long a series keeps its last value in rules and queries.
@@ -176,12 +177,9 @@ impl Engines {
         );
         let storage = self.dir.join("metrics");
         let retention = data_center.telemetry.retention;
-        let mut args = Self::prometheus_args(
-            &storage,
-            retention.metrics_days,
-            retention.metrics_gib,
-            LOOKBACK,
-        );
+        let sizes = retention.sizes(disk_bytes(&self.dir));
+        let mut args =
+            Self::prometheus_args(&storage, retention.metrics_days, sizes.metrics, LOOKBACK);
         args.push("--web.enable-remote-write-receiver".to_owned());
         // A reload that removes a remote write target, such as a standby that has stopped, blocks all queries and rules until
         // the target's queue is flushed. The default would wait a minute for that.
@@ -222,7 +220,7 @@ impl Engines {
         let args = Self::prometheus_args(
             &storage,
             retention.history_days,
-            retention.history_gib,
+            sizes.history,
             LONG_TERM_LOOKBACK,
         );
         self.long_term
@@ -265,7 +263,7 @@ impl Engines {
         );
     }
 
-    fn prometheus_args(storage: &Path, days: u16, gib: u16, lookback: &str) -> Vec<String> {
+    fn prometheus_args(storage: &Path, days: u16, gib: u64, lookback: &str) -> Vec<String> {
         vec![
             "--web.enable-lifecycle".to_owned(),
             format!("--storage.tsdb.path={}", storage.display()),

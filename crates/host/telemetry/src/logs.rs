@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::inventory::Inventory;
 use crate::options::{CONNECT_TIMEOUT, Options, TelemetryError, external_client};
+use crate::storage_usage::disk_bytes;
 
 const EXPORT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -73,7 +74,9 @@ impl LogPipeline {
         let Some(data_center) = inventory.data_center(&options.dc) else {
             return;
         };
-        self.logs.set_limits(data_center.telemetry.retention.into());
+        let disk = disk_bytes(&self.dc_dir.join("telemetry/logs"));
+        self.logs
+            .set_limits(Limits::new(data_center.telemetry.retention, disk));
         if self.followers.is_empty() {
             self.follow(options, inventory);
         }

@@ -100,35 +100,58 @@ pub struct TelemetrySpec {
 pub struct TelemetryRetention {
     /// The days for which metrics are kept at full resolution. Default and minimum: 15.
     pub metrics_days: u16,
-    /// The disk space for metrics at full resolution on each collector, in GiB. Default: 2.
-    pub metrics_gib: u16,
+    /// The disk space for metrics at full resolution on each collector, in GiB. Default: 1/40 of the disk, and at least 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics_gib: Option<u16>,
     /// The days for which one sample per five minutes is kept. Default: 400.
     pub history_days: u16,
-    /// The disk space for the samples per five minutes on each collector, in GiB. Default: 2.
-    pub history_gib: u16,
+    /// The disk space for the samples per five minutes on each collector, in GiB. Default: 1/40 of the disk, and at least 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_gib: Option<u16>,
     /// The days for which logs and traces are kept. Default: 14.
     pub logs_days: u16,
-    /// The disk space for logs and traces on each host, in GiB. Default: 4.
-    pub logs_gib: u16,
+    /// The disk space for logs and traces on each host, in GiB. Default: 1/20 of the disk, and at least 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_gib: Option<u16>,
 }
 
 impl Default for TelemetryRetention {
-    /// Sized for about 10,000 series. The history needs no more space, because it keeps 1/30 of the samples 27 times as
-    /// long.
     fn default() -> Self {
         Self {
             metrics_days: 15,
-            metrics_gib: 2,
+            metrics_gib: None,
             history_days: 400,
-            history_gib: 2,
+            history_gib: None,
             logs_days: 14,
-            logs_gib: 4,
+            logs_gib: None,
         }
     }
 }
 
+/// The size limits of metrics and logs on one host, in GiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TelemetrySizes {
+    /// For metrics at full resolution.
+    pub metrics: u64,
+    /// For the samples per five minutes.
+    pub history: u64,
+    /// For logs and traces.
+    pub logs: u64,
+}
+
 impl TelemetryRetention {
     const DAYS_MAX: u64 = 3660;
+
+    /// The size limits on a disk of `disk_bytes`. The defaults take a tenth of the disk together. The history needs no
+    /// more space than the metrics, because it keeps 1/30 of the samples 27 times as long.
+    pub fn sizes(&self, disk_bytes: u64) -> TelemetrySizes {
+        let share = |divisor: u64, min: u64| ((disk_bytes >> 30) / divisor).max(min);
+        TelemetrySizes {
+            metrics: self.metrics_gib.map_or(share(40, 2), u64::from),
+            history: self.history_gib.map_or(share(40, 2), u64::from),
+            logs: self.logs_gib.map_or(share(20, 4), u64::from),
+        }
+    }
 
     fn is_default(&self) -> bool {
         *self == Self::default()
@@ -152,9 +175,9 @@ impl TelemetryRetention {
                 Self::DAYS_MAX,
             ),
             ("logs_days", self.logs_days, 1, Self::DAYS_MAX),
-            ("metrics_gib", self.metrics_gib, 1, gib_max),
-            ("history_gib", self.history_gib, 1, gib_max),
-            ("logs_gib", self.logs_gib, 1, gib_max),
+            ("metrics_gib", self.metrics_gib.unwrap_or(1), 1, gib_max),
+            ("history_gib", self.history_gib.unwrap_or(1), 1, gib_max),
+            ("logs_gib", self.logs_gib.unwrap_or(1), 1, gib_max),
         ] {
             errors.range(
                 &format!("spec.telemetry.retention.{field}"),
