@@ -77,6 +77,8 @@ impl ApplicationFlows {
 pub struct SandboxPolicy {
     /// Whether a program must not start unless it is fully isolated.
     pub is_required: bool,
+    /// Whether a program must not start if only a scan could enforce its disk limit.
+    pub refuses_scan: bool,
     /// The addresses to which the program may connect; see [`ApplicationFlows::egress`].
     pub egress: BTreeSet<EgressRule>,
     /// For a program on the SDK, the mesh address of the host's gateway.

@@ -46,6 +46,7 @@ pub(crate) fn create(
     let mut dir = launch.workdir.clone().into_os_string();
     dir.push(".sandbox");
 
+    let rules = read_policy(&policy)?;
     let sandbox = Sandbox::create(Spec {
         uid: options.uid,
         dir: dir.into(),
@@ -56,7 +57,8 @@ pub(crate) fn create(
         workdir: launch.workdir.clone(),
         limits: Limits::of_instance(template.cpu_millis, template.memory_mib),
         budget: Budget::from_env(),
-        is_required: read_policy(&policy)?.is_required,
+        is_required: rules.is_required,
+        refuses_scan: rules.refuses_scan,
         ..Spec::default()
     })?;
 

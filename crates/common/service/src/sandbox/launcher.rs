@@ -160,6 +160,14 @@ impl DiskLimit {
         } else {
             Err(io::ErrorKind::Unsupported.into())
         };
+        if spec.refuses_scan
+            && let Err(error) = &volume
+        {
+            // A program can hide files from a scan, and fill the disk of the host's databases.
+            return Err(io::Error::other(format!(
+                "production requires a file system for each program ({error}); give this host loop devices, ext4, overlayfs and mke2fs"
+            )));
+        }
         Ok(Self { bytes, volume })
     }
 

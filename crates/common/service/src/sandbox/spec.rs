@@ -48,6 +48,9 @@ pub struct Spec {
     /// Whether the sandbox must fail if the host cannot provide full isolation. If false, the sandbox enforces what the
     /// host supports.
     pub is_required: bool,
+    /// Whether the sandbox must fail if only a scan could enforce its disk limit.
+    #[serde(skip)]
+    pub refuses_scan: bool,
 }
 
 /// A file or directory of the host that a program sees.

@@ -145,6 +145,25 @@ async fn scan_and_file_size_limit_apply_without_a_volume() {
     }
 }
 
+#[test]
+#[ignore = "engines: needs root to create sandboxes"]
+fn production_refuses_a_disk_limit_by_scan() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("file"), "").unwrap();
+    let spec = Spec {
+        uid: 500_001,
+        dir: dir.path().join("sandbox"),
+        kept: Some(dir.path().join("file/kept")),
+        limits: Limits::of_instance(None, None),
+        is_required: true,
+        refuses_scan: true,
+        ..Spec::default()
+    };
+
+    let error = Sandbox::create(spec).map(drop).unwrap_err().to_string();
+    assert!(error.contains("requires a file system"), "{error}");
+}
+
 #[tokio::test]
 #[ignore = "engines: needs root to create sandboxes"]
 async fn keeps_files_for_the_next_sandbox_and_mounts_no_planted_image() {

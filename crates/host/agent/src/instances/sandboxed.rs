@@ -73,6 +73,7 @@ pub(super) fn write_files(
         && repositories.any(|repository| repository.spec.keeps_files_of(application.id()));
     let policy = SandboxPolicy {
         is_required: is_required(view),
+        refuses_scan: view.resources.platform.is_production,
         egress: application.status.flows.egress.clone(),
         database_clients: application.status.flows.database_clients.clone(),
         mesh: connects_itself.then(|| view.host.mesh_address()),

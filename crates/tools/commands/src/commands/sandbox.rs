@@ -70,7 +70,9 @@ async fn supervise(args: &Args, data: &Path) -> io::Result<ExitStatus> {
     spec.hidden.push(data.to_owned());
     spec.budget = Budget::from_env();
     if let Some(policy) = &args.policy {
-        spec.is_required |= read_policy(policy)?.is_required;
+        let policy = read_policy(policy)?;
+        spec.is_required |= policy.is_required;
+        spec.refuses_scan = policy.refuses_scan;
     }
     let sandbox = Sandbox::create(spec)?;
     sandbox.confine_supervisor()?;
