@@ -22,7 +22,7 @@ RELEASE = @scripts/portable $(ARCH) scripts/with-progress cargo build --release 
   $(addprefix -p dujiang-,cli launcher bank bank-tools lab logs platform)
 RELEASED = $(TARGET)/$(shell scripts/portable $(ARCH) sh -c 'echo $${CARGO_BUILD_TARGET:+$$CARGO_BUILD_TARGET/}')release
 
-.PHONY: help up down build release release-tools sm-tls package bundle provider test test-engines verify guide docs pictures reference drill lint clean
+.PHONY: help up down build release release-tools sm-tls package bundle provider test test-crate test-engines verify guide docs pictures reference drill lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -84,6 +84,11 @@ provider: ## build the OpenTofu provider into target/opentofu
 test: ## unit tests, the main integration tests, the browser and a data-center loss; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
 	@scripts/verify test $(ARGS)
+
+# The first call compiles the crate and the crates below it again, to fill the compiler's cache.
+test-crate: ## the quick loop while you edit: one crate's tests, compiled incrementally; CRATE=gateway, ARGS=SUBSTRING
+	@test -n "$(CRATE)" || { echo "error: name a crate, as in CRATE=gateway" >&2; exit 2; }
+	CARGO_INCREMENTAL=1 cargo test --locked --package dujiang-$(CRATE) --tests -- $(ARGS)
 
 test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test
