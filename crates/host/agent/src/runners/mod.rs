@@ -9,6 +9,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -64,6 +65,7 @@ pub(crate) struct Builds {
     env: BTreeMap<String, String>,
     running: Arc<Mutex<BTreeMap<OperationId, ActiveRun>>>,
     slots: Shares,
+    is_production: AtomicBool,
 }
 
 impl Builds {
@@ -85,7 +87,13 @@ impl Builds {
             env,
             running: Arc::default(),
             slots: Shares::new(CAPACITY),
+            is_production: AtomicBool::new(false),
         }
+    }
+
+    /// Records whether the platform is in production, where a run must have a file system of its own.
+    pub(crate) fn set_production(&self, is_production: bool) {
+        self.is_production.store(is_production, Ordering::Relaxed);
     }
 
     fn run_dir(&self, pipeline: &AppId, run: &OperationId) -> PathBuf {
@@ -160,7 +168,8 @@ impl Builds {
             workspace: workspace.to_owned(),
             task,
         };
-        let sandbox = sandbox::create(&job, &self.program, &self.data)?;
+        let refuses_scan = self.is_production.load(Ordering::Relaxed);
+        let sandbox = sandbox::create(&job, &self.program, &self.data, refuses_scan)?;
 
         let mut command = sandbox.privileged_command(&self.program);
         command

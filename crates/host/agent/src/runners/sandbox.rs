@@ -22,7 +22,12 @@ const GIT_PORT: u16 = 9418;
 
 /// Creates the sandbox for a job, with network access only to the job's Git server and package mirrors. `program` is
 /// the runner's executable, and `data` is the platform's data directory, which the sandbox hides.
-pub(super) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandbox> {
+pub(super) fn create(
+    job: &Job,
+    program: &Path,
+    data: &Path,
+    refuses_scan: bool,
+) -> io::Result<Sandbox> {
     let (source, mirrors) = match &job.task {
         Task::Resolve(repository) => (Some(&repository.source.url), Vec::new()),
         Task::Build(_, request) => (
@@ -79,6 +84,7 @@ pub(super) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
         // Resolving a branch needs no cache, and may overlap with a run.
         kept: matches!(job.task, Task::Build(..)).then(|| job.workspace.join(WORK_DIR)),
         hosts,
+        refuses_scan,
         ..Spec::default()
     })?;
 

@@ -73,6 +73,9 @@ impl Executor for HostExecutor {
     ) -> BoxFuture<'a, Result<Value, TaskError>> {
         if matches!(work, Work::ResolveBranch { .. } | Work::Build { .. }) {
             let resources = self.resources.borrow().clone();
+            self.shared
+                .builds
+                .set_production(resources.platform.is_production);
             if let Some(refusal) = sandboxed::refusal(&resources) {
                 return Box::pin(async move { Err(refusal.into()) });
             }
