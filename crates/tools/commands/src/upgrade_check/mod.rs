@@ -7,6 +7,7 @@
 //! Each open decision is one line: the resource, what would change, and the choices.
 
 mod databases;
+mod disks;
 mod documents;
 mod host;
 mod resources;
@@ -24,7 +25,9 @@ use dujiang_api::settings::SettingsSpec;
 use dujiang_api::storage::object_store::ObjectStoreSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_client::Client;
-use dujiang_iaas::kinds::{EnvironmentSpec, ExternalSystemSpec, TenantSpec};
+use dujiang_iaas::kinds::{
+    EnvironmentSpec, ExternalSystemSpec, MachineSpec, PoolSpec, TenantSpec, VolumeSpec,
+};
 use dujiang_release::release::RegistrySpec;
 use dujiang_service::build;
 use dujiang_standards::{StandardSpec, WaiverSpec};
@@ -37,19 +40,22 @@ use crate::context::Context;
 /// The first version with the defaults that these checks prepare.
 const SAFE_VERSION: [u32; 3] = [0, 3, 0];
 /// The kinds that the checks read.
-const PLURALS: [&str; 14] = [
+const PLURALS: [&str; 17] = [
     ApplicationSpec::PLURAL,
     BackupRepositorySpec::PLURAL,
     ConfigSpec::PLURAL,
     DataCenterSpec::PLURAL,
     EnvironmentSpec::PLURAL,
     ExternalSystemSpec::PLURAL,
+    MachineSpec::PLURAL,
     ObjectStoreSpec::PLURAL,
+    PoolSpec::PLURAL,
     RegistrySpec::PLURAL,
     ServiceSpec::PLURAL,
     SettingsSpec::PLURAL,
     StandardSpec::PLURAL,
     TenantSpec::PLURAL,
+    VolumeSpec::PLURAL,
     WaiverSpec::PLURAL,
     "waves",
 ];
@@ -77,6 +83,7 @@ async fn list(client: &Client) -> Result<Vec<Document>, Failure> {
 async fn examine(client: &Client, resources: &[Document]) -> Result<Vec<String>, Failure> {
     let open = [
         resources::open_decisions(resources),
+        disks::failing_backups(resources),
         databases::row_security(client, resources).await?,
         standards::refused_releases(client, resources).await?,
         substitutions::open_decisions(resources),
@@ -93,6 +100,7 @@ async fn examine_servers(
     let open = [
         resources::server_decisions(resources),
         databases::unlogged_tables(status),
+        disks::scanned_limits(resources, status),
         examine(client, resources).await?,
     ];
     Ok(open.concat())
