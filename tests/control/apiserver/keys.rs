@@ -5,8 +5,9 @@ use std::time::Duration;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::protocol::{AgentRenewal, JoinReply, JoinRequest};
 use dujiang_client::{Client, Error};
-use dujiang_harness::fake_hosts::{self, client};
-use dujiang_harness::server::{TIME_STEP, TestServer};
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_harness::fake_hosts::{self, FakeHosts, client};
+use dujiang_harness::server::{TIME_STEP, TestServer, host};
 use dujiang_pki::{Bundle, HostKey, Identity, KeyStore, SealingKey, SigningRequest, seal};
 use dujiang_store::Txn;
 use dujiang_types::keys::{KeyList, KeyName, RotationReason};
@@ -338,4 +339,102 @@ async fn urgent_rotation_supersedes_a_long_overlap() {
         keys.trusted(KeyName::PlatformCa),
         [&keys.versions(KeyName::PlatformCa)[2]]
     );
+}
+
+/// Lets a host join, removes the host, and waits until a rotation is due.
+async fn remove_host(server: &TestServer, hosts: &FakeHosts) {
+    let path = "/v1/hosts/old";
+    server.put(path, &host("a", "127.0.11.9", false)).await;
+    enroll(server, "old").await;
+    hosts
+        .run(server, "drain-host", json!({"host": "old"}))
+        .await;
+
+    let removed = server
+        .request(reqwest::Method::DELETE, path)
+        .send()
+        .await
+        .unwrap();
+    assert!(removed.status().is_success(), "{:?}", removed.text().await);
+    server.advance(Duration::from_secs(61)).await;
+    hosts.tick(server).await;
+}
+
+fn trusted(server: &TestServer, name: KeyName) -> Vec<u32> {
+    let keys = server.ca.keys().current();
+    keys.trusted(name)
+        .iter()
+        .map(|version| version.number)
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn former_host_loses_the_platform_secret_during_a_long_overlap() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::start(&server).await;
+    let slow = json!({"keys": ["platform-secret", "release-signing"], "overlap_s": 86_400});
+    let slow = start(&server, "rotate-keys", slow).await.unwrap();
+    let is_in_overlap = |_: &ResourceCache| {
+        let step = current(&server, &slow).status.step;
+        step.is_some_and(|step| step.name == "overlap")
+    };
+    hosts.until(&server, "in the overlap", &is_in_overlap).await;
+
+    remove_host(&server, &hosts).await;
+    let is_replaced = |cache: &ResourceCache| {
+        trusted(&server, KeyName::PlatformSecret) == [3] && cache.operations.len() == 1
+    };
+    hosts.until(&server, "replaced", &is_replaced).await;
+
+    assert_eq!(
+        current(&server, &slow).status.state,
+        OperationState::Running
+    );
+    assert_eq!(trusted(&server, KeyName::ReleaseSigning).len(), 2);
+    assert_eq!(trusted(&server, KeyName::ObjectStore), [1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn former_hosts_rotation_gives_way_and_starts_again() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::start(&server).await;
+    remove_host(&server, &hosts).await;
+    let has_started = |cache: &ResourceCache| !cache.operations.is_empty();
+    hosts.until(&server, "started", &has_started).await;
+
+    let params = json!({"keys": ["release-signing"], "overlap_s": 0});
+    hosts.run(&server, "rotate-keys", params).await;
+    assert!(trusted(&server, KeyName::PlatformSecret).contains(&1));
+
+    server.advance(Duration::from_secs(10 * 60)).await;
+    let is_replaced = |_: &ResourceCache| !trusted(&server, KeyName::PlatformSecret).contains(&1);
+    hosts.until(&server, "replaced", &is_replaced).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn former_hosts_disk_makes_the_object_store_key_due() {
+    let server = TestServer::paused().await;
+    let store = json!({"spec": {"hosts": ["a", "b", "c"]}});
+    server.put("/v1/objectstores/default", &store).await;
+
+    // An ordinary host's old disk has only the keys that were assigned to the host.
+    let record = json!({"host": "a", "is_control_host": false, "at": server.app().now()});
+    let key = format!("revoked-host-keys/{}", "0".repeat(64));
+    server
+        .app()
+        .commit(Txn::new().put(key, record.to_string()))
+        .await
+        .unwrap();
+    enroll(&server, "b").await;
+
+    // No host reports, so the rotation cannot start, and operators are told.
+    server.advance(Duration::from_secs(49 * 60 * 60)).await;
+    assert_eq!(
+        rotation_due(&server, KeyName::ObjectStore).await,
+        Some(RotationReason::Exposed)
+    );
+    assert_eq!(rotation_due(&server, KeyName::PlatformSecret).await, None);
 }

@@ -81,6 +81,9 @@ pub fn extensions() -> Extensions {
         .register::<keys::RevokeHostKeyWorkflow>();
     extensions.controller(Settings::new("host-keys"), |_| host_keys::KeyPinning);
     extensions.controller(Settings::new("key-publisher"), |_| keys::Publisher);
+    extensions.controller(Settings::new("former-hosts"), |_| {
+        keys::FormerHosts::default()
+    });
     extensions.controller(everywhere("key-follower"), |_| keys::Follower);
 
     extensions

@@ -14,6 +14,7 @@ use dujiang_service::lock;
 use dujiang_store::Txn;
 use dujiang_types::keys::HostPublicKey;
 use dujiang_types::{Code, HostId};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 const FINGERPRINT_DIGITS: usize = 64;
@@ -24,13 +25,16 @@ const ATTEMPT_AGE_MAX_MS: u64 = 60_000;
 /// The record of a revoked host key, under its fingerprint.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RevokedHostKey {
-    host: String,
+    pub(crate) host: String,
     pub(crate) is_control_host: bool,
+    /// When the key was revoked. Absent in the records of 0.2 and earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) at: Option<Timestamp>,
 }
 
 /// Adds a write to `txn` that revokes the host's key, so that the key no longer obtains certificates. Returns `txn`
 /// unchanged if the host has no key.
-pub(crate) fn revoke(txn: Txn, host: &Host) -> ApiResult<Txn> {
+pub(crate) fn revoke(txn: Txn, host: &Host, now: Timestamp) -> ApiResult<Txn> {
     let Some(key) = &host.status.host_key else {
         return Ok(txn);
     };
@@ -38,6 +42,7 @@ pub(crate) fn revoke(txn: Txn, host: &Host) -> ApiResult<Txn> {
     let record = RevokedHostKey {
         host: host.id().to_owned(),
         is_control_host: host.spec.control,
+        at: Some(now),
     };
     Ok(txn.put(revocation_key(&key.fingerprint), codec::encode(&record)?))
 }

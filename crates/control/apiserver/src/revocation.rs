@@ -14,7 +14,6 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_pki::Identity;
 use dujiang_types::keys::RevokedHolders;
 use dujiang_types::{Code, HostId};
-use jiff::Timestamp;
 use serde_json::json;
 
 use crate::host_keys;
@@ -43,10 +42,11 @@ impl AdmissionStep for HostRevocation {
                 return Err(ApiError::new(Code::Rejected, detail));
             }
             (Some(old), None) if has_certificates(old) => {
-                let record = json!({"at": Timestamp::now(), "by": request.caller.name}).to_string();
+                let now = context.now();
+                let record = json!({"at": now, "by": request.caller.name}).to_string();
                 request.txn = std::mem::take(&mut request.txn).put(key, record);
                 if let Ok(host) = old.typed::<HostSpec>() {
-                    request.txn = host_keys::revoke(std::mem::take(&mut request.txn), &host)?;
+                    request.txn = host_keys::revoke(std::mem::take(&mut request.txn), &host, now)?;
                 }
             }
             _ => {}

@@ -255,7 +255,7 @@ pub(super) async fn join(
         let mut txn =
             join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
         if host.status.host_key != body.host_key {
-            txn = host_keys::revoke(txn, &host)?;
+            txn = host_keys::revoke(txn, &host, app.now())?;
             host.status.host_key.clone_from(&body.host_key);
         }
         host.status.joined_at = Some(now);

@@ -7,6 +7,7 @@ use dujiang_types::keys::{KeyList, KeyName, KeyView, RotateKeys, RotationReason}
 use jiff::{SignedDuration, Timestamp};
 
 use super::custody::KeyCustody;
+use super::former_hosts::is_overdue;
 
 /// How long before a CA expires its rotation is reported as due. One year leaves time to update the trust stores of
 /// customers.
@@ -44,7 +45,8 @@ fn view(cluster: &Cluster, name: KeyName, is_rotating: bool) -> KeyView {
         .signature_algorithm
         == SignatureAlgorithm::Ed25519;
 
-    let rotation_due = if trusted.iter().any(|version| version.exposed) {
+    let rotation_due = if trusted.iter().any(|version| version.exposed) || is_overdue(cluster, name)
+    {
         Some(RotationReason::Exposed)
     } else if trusted.len() > 1 && !is_rotating {
         Some(RotationReason::Unfinished)

@@ -4,12 +4,14 @@
 
 mod custody;
 mod distribution;
+mod former_hosts;
 mod inventory;
 mod revoke;
 mod rotate;
 
 pub(crate) use custody::KeyCustody;
 pub(crate) use distribution::{Follower, Publisher, SealedKeys, sealed_keys, synchronize};
+pub(crate) use former_hosts::FormerHosts;
 pub(crate) use inventory::list;
 pub(crate) use revoke::RevokeHostKeyWorkflow;
 pub(crate) use rotate::RotateKeysWorkflow;

@@ -58,7 +58,7 @@ impl Workflow for RevokeHostKeyWorkflow {
             .cluster
             .require::<HostSpec>(params.host.as_str())
             .await?;
-        ctx.txn = host_keys::revoke(Txn::new(), &host)?;
+        ctx.txn = host_keys::revoke(Txn::new(), &host, ctx.cluster.now())?;
         Ok(Progress::Done)
     }
 }

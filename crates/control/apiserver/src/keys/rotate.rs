@@ -12,6 +12,9 @@
 //! Adjacent states work together, so a rotation can stop at any step. The next rotation then retires the versions that
 //! are left over.
 //!
+//! The platform starts an *automatic* rotation for the secrets that a former host knows. That rotation gives way to any
+//! rotation that a person requests, but runs during the overlap of such a rotation, which can last for weeks.
+//!
 //! For example, the platform CA is rotated at 09:00 with an overlap of one day. By 09:01 the hosts in chengdu-1,
 //! chengdu-2 and guiyang-1 trust versions 1 and 2, and by 09:05 their certificates come from version 2. Operators then
 //! have a day to run `dujiang operator renew`. After 09:05 on the next day, version 1 is retired.
@@ -58,6 +61,8 @@ const WAITING_EVENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of events in a rotation's log from which a new `waiting` event replaces the previous `waiting` event.
 const EVENTS_MAX: usize = 100;
 const NAMED_MAX: usize = 5;
+/// The label of a rotation that the platform has started by itself, and starts again if the rotation fails.
+pub(super) const AUTOMATIC_LABEL: &str = "automatic";
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RotationStep {
@@ -96,9 +101,9 @@ impl Workflow for RotateKeysWorkflow {
     }
 
     /// Lets a new rotation supersede a rotation that only waits for its overlap to end, because an exposed key cannot
-    /// wait for weeks.
+    /// wait for weeks. An automatic rotation never delays a requested rotation.
     fn overrides(params: &RotateKeys, holder: &Operation) -> bool {
-        is_superseded_by(holder, params)
+        is_automatic(holder) || is_superseded_by(holder, params)
     }
 
     async fn admit(
@@ -153,10 +158,29 @@ impl Workflow for RotateKeysWorkflow {
         }
 
         let now = ctx.cluster.now();
+        let rivals = rivals(ctx, operation);
+        let is_superseded = if is_automatic(operation) {
+            !rivals.iter().all(is_in_overlap)
+        } else {
+            matches!(step, RotationStep::Overlap) && !rivals.iter().all(is_automatic)
+        };
+        if is_superseded {
+            operation
+                .status
+                .fail("failed", "superseded by another rotation", now);
+            return Ok(Progress::Waiting);
+        }
+
+        let must_wait = !is_automatic(operation) && !rivals.is_empty();
         match step {
+            // Retiring a version would break an automatic rotation that still depends on that version.
+            RotationStep::Overlap if must_wait => {
+                ctx.retry_after = Some(POLL_INTERVAL);
+                return Ok(Progress::Waiting);
+            }
             RotationStep::Generate => {
                 // The superseded rotation may have left its overlap just before it noticed this one.
-                if has_rival(ctx, operation) {
+                if must_wait {
                     return Ok(Progress::Waiting);
                 }
                 generate(ctx, params).await?;
@@ -222,30 +246,33 @@ fn validate(params: &RotateKeys) -> ApiResult<()> {
 /// Whether a new key rotation with `params` may replace the running rotation `other`. That is the case if `other` is
 /// only waiting to retire its old key versions, and the new rotation covers all keys of `other`.
 fn is_superseded_by(other: &Operation, params: &RotateKeys) -> bool {
-    let is_in_overlap = other
-        .status
-        .step
-        .as_ref()
-        .is_some_and(|step| step.name == "overlap");
-    is_in_overlap
+    is_in_overlap(other)
         && other
             .spec
             .parse()
             .is_some_and(|other: RotateKeys| other.keys.is_subset(&params.keys))
 }
 
-/// Whether a key rotation other than `operation` has started its steps and is unfinished. This happens when a new
-/// rotation supersedes an earlier rotation.
-fn has_rival(ctx: &Context, operation: &Operation) -> bool {
-    let rotations = ctx.active(|other| other.spec.is::<RotateKeys>());
+pub(super) fn is_in_overlap(rotation: &Operation) -> bool {
+    let step = rotation.status.step.as_ref();
+    step.is_some_and(|step| step.name == "overlap")
+}
+
+pub(super) fn is_automatic(rotation: &Operation) -> bool {
+    rotation.spec.requested_by == "controller"
+        && rotation.metadata.labels.contains_key(AUTOMATIC_LABEL)
+}
+
+/// The key rotations other than `operation` that have started their steps and are unfinished.
+fn rivals(ctx: &Context, operation: &Operation) -> Vec<Operation> {
+    let mut rotations = ctx.active(|other| other.spec.is::<RotateKeys>());
+    rotations.retain(|other| other.id() != operation.id() && other.status.step.is_some());
     rotations
-        .iter()
-        .any(|other| other.id() != operation.id() && other.status.step.is_some())
 }
 
 /// Refuses a rotation if a host is silent or revoked, unless the request names the host in `without`. A silent host may
 /// still serve, and the rotation would cut it off. Only the operator knows whether the host is powered off.
-async fn check_hosts(cluster: &Cluster, params: &RotateKeys) -> ApiResult<()> {
+pub(super) async fn check_hosts(cluster: &Cluster, params: &RotateKeys) -> ApiResult<()> {
     for id in &params.without {
         cluster.require::<HostSpec>(id.as_str()).await?;
     }
@@ -333,15 +360,8 @@ async fn change(
     Ok(change.keys)
 }
 
-fn overlap(ctx: &mut Context, params: &RotateKeys, operation: &mut Operation) -> Progress {
+fn overlap(ctx: &mut Context, params: &RotateKeys, operation: &Operation) -> Progress {
     let now = ctx.cluster.now();
-    if has_rival(ctx, operation) {
-        operation
-            .status
-            .fail("failed", "superseded by another rotation", now);
-        return Progress::Waiting;
-    }
-
     let since = operation
         .status
         .step
