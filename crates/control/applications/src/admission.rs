@@ -25,6 +25,7 @@ use dujiang_types::{AppId, Code};
 
 use crate::documents;
 use crate::keys::ApplicationCredentials;
+use crate::singletons::check_new_singletons;
 
 pub(crate) struct ApplicationAdmission;
 
@@ -71,6 +72,12 @@ impl AdmissionStep for ApplicationAdmission {
             return Ok(());
         };
 
+        if new.kind == ApplicationSpec::KIND
+            && let Some(old) = old
+        {
+            let spec = typed::<ApplicationSpec>(new)?.spec;
+            check_new_singletons(context.unguarded(), &spec, &typed(old)?)?;
+        }
         if new.kind == ApplicationSpec::KIND && !request.approved {
             let old = old.map(typed).transpose()?.map(|old| old.spec);
             check_routes(&typed::<ApplicationSpec>(new)?.spec, old.as_ref())?;

@@ -14,6 +14,7 @@ mod keys;
 mod restart;
 mod rollout;
 mod scheduler;
+mod singletons;
 
 pub use admission::{
     Privilege, check_command, check_not_service, check_privileges, check_routes, encrypt_values,
@@ -23,6 +24,7 @@ use dujiang_control_core::Extensions;
 use dujiang_control_core::controller::Settings;
 
 pub use crate::keys::ApplicationCredentials;
+pub use crate::singletons::check_new_singletons;
 
 /// Registers the application service with an API server: its admission steps, routes, workflows and controllers.
 pub fn register(extensions: &mut Extensions, credentials: ApplicationCredentials) {

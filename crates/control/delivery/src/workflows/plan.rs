@@ -385,6 +385,9 @@ impl Plan {
     ) -> ApiResult<(Self, Vec<Finding>)> {
         records.check_admissible(cluster, mode).await?;
         let plan = Self::new(cluster, records).await?;
+        if let Some(application) = &records.application {
+            dujiang_applications::check_new_singletons(cluster, &plan.spec, application)?;
+        }
         let name = records.stage.application.as_str();
         put(cluster, name, &plan.spec).await?;
 
