@@ -500,9 +500,21 @@ impl Testbed {
         join_all(checks).await;
     }
 
-    /// Checks that packets which imitate OVN's health checks are dropped. OVN exempts the MAC address of its health
-    /// checks from the ACLs. [`WEB`] keeps that address after the test.
+    /// Checks that a machine can use only its own MAC address. Above all, it cannot imitate OVN's health checks, whose
+    /// MAC address is exempt from the ACLs. [`WEB`] keeps that address after the test.
     async fn drops_forged_health_checks(&self) {
+        let mac = self
+            .cloud
+            .shell(WEB, "cat /sys/class/net/eth0/address")
+            .await;
+        let own = format!("{} {}", mac.unwrap().trim(), self.addresses[WEB][1]);
+        let pinned =
+            self.on_host("ovn-nbctl --bare --columns=port_security list Logical_Switch_Port");
+        assert!(pinned.lines().any(|line| line == own), "{own}: {pinned}");
+
+        let allowed = (Stray::Reset, SERVICES[0].1);
+        assert!(self.delivers_stray_packet(WEB, RIGHT, allowed, 15).await);
+
         // A new address empties the ARP cache, and must not depend on a reply to refill it.
         let forge = async |mac: &str| {
             let script = format!(
@@ -513,8 +525,7 @@ impl Testbed {
         };
 
         forge("02:00:00:00:00:01").await;
-        let allowed = (Stray::Reset, SERVICES[0].1);
-        assert!(self.delivers_stray_packet(WEB, RIGHT, allowed, 15).await);
+        assert!(!self.delivers_stray_packet(WEB, RIGHT, allowed, 3).await);
 
         let monitor = self.on_host("ovn-nbctl get NB_Global . options:svc_monitor_mac");
         forge(monitor.trim()).await;

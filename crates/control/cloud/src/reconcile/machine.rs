@@ -276,6 +276,9 @@ async fn converge_power(
     }
 
     fencing::confirm_stop(incus, machine, &instance, status).await?;
+    if should_run {
+        Box::pin(nic::pin_addresses(incus, &instance)).await?;
+    }
     power_progress(should_run, &instance)
 }
 

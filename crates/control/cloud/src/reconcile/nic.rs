@@ -1,7 +1,8 @@
 //! The network interface of a machine, and its ACL.
 //!
-//! Incus does not filter source addresses on OVN networks. So each interface has its own ACL, which a neighbor cannot use by
-//! forging an address.
+//! Incus does not filter source addresses on OVN networks, so the platform sets OVN's port security. That is possible only
+//! once Incus has created the port. Each interface therefore also has its own ACL, which a neighbor cannot use by forging an
+//! address.
 
 use dujiang_api::Object;
 use dujiang_iaas::acl::{Acl, Direction};
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use super::context::Context;
 use super::network::engine_name;
 use crate::incus::{self, Incus};
+use crate::ovn::{Database, Error};
 
 const ACLS: &str = "/network-acls";
 
@@ -59,6 +61,22 @@ pub(super) async fn apply_acl(
         json!({"name": engine_name(&machine.metadata), "ingress": ingress, "egress": egress});
     incus.apply(ACLS, "name", &desired).await?;
     status.acl = acl.summary();
+    Ok(())
+}
+
+/// Lets the OVN port of a running `instance` use only its own MAC address and IP address, also in ARP packets. See
+/// `port_security` in ovn-nb(5).
+pub(super) async fn pin_addresses(incus: &Incus, instance: &Value) -> Result<(), Error> {
+    let addresses = format!(
+        "{} {}",
+        incus::text(&instance["config"]["volatile.eth0.hwaddr"]),
+        incus::text(&instance["devices"]["eth0"]["ipv4.address"])
+    );
+    let update = json!({"op": "update", "table": "Logical_Switch_Port",
+        "where": [["addresses", "includes", addresses]], "row": {"port_security": addresses}});
+
+    let mut database = Database::northbound(incus).await?;
+    database.transact(&[update]).await?;
     Ok(())
 }
 
