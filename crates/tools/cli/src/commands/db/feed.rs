@@ -150,7 +150,8 @@ fn print_status(feeds: &[ChangeFeed], format: Format) -> Result<(), Failure> {
             summary.reason = feed
                 .status
                 .conditions
-                .first()
+                .iter()
+                .find(|condition| condition.kind == "Ready")
                 .map(|ready| ready.reason.clone());
         }
 
