@@ -1,8 +1,9 @@
 //! The life of a tenant's bucket, with fake hosts.
 
 use dujiang_api::ConditionStatus::{self, False, True};
-use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, FinalBackupSpec, RETENTION_FINALIZER};
+use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::resource::finalizers::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::storage::bucket::{Bucket, BucketPhase, BucketSpec, storage_uid};
 use dujiang_api::storage::object_store::OBJECT_STORE;
 use dujiang_assignment::Work;

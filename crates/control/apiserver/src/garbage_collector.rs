@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
 use dujiang_api::application::ApplicationSpec;
-use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
+use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::resource::finalizers::RETENTION_FINALIZER;
 use dujiang_api::service::ServiceSpec;
 use dujiang_api::storage::bucket::BucketSpec;
 use dujiang_api::storage::cache::DurableCacheSpec;

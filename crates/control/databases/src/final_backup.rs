@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec};
 use dujiang_api::storage::cache::{BackupCache, DurableCacheSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dujiang_api::application::{Application, ApplicationSpec};
-use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
+use dujiang_api::resource::finalizers::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::storage::bucket::{
     BucketBacked, BucketPhase, BucketSpec, BucketUsage, storage_uid,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dujiang_api::application::instances::UPDATED;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::config::ConfigSpec;
-use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
+use dujiang_api::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use dujiang_api::service::{
     CONFIGURED, READY, REPLICATED, Service, ServiceClassSpec, ServiceSpec, ServiceStatus,
 };

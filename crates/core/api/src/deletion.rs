@@ -1,4 +1,4 @@
-//! The platform's finalizers, the preview of a deletion, and the kinds `Tombstone` and `FinalBackup`.
+//! The preview of a deletion, and the kinds `Tombstone` and `FinalBackup`.
 
 use dujiang_types::ScopeLevel;
 use jiff::Timestamp;
@@ -9,13 +9,6 @@ use utoipa::ToSchema;
 use crate::resource::Empty;
 use crate::storage::bucket::FileBackup;
 use crate::{AccessClass, Kind};
-
-/// The finalizer that keeps a deleted resource until its retention period has ended and everything that the resource
-/// owns is purged. No client can remove this finalizer.
-pub const RETENTION_FINALIZER: &str = "dujiang/retention";
-/// Keeps a deleted application until its database passwords are revoked and its units, volume and bucket are backed up.
-/// Also keeps a deleted bucket, volume or service until that resource is backed up.
-pub const FINAL_BACKUP_FINALIZER: &str = "dujiang/final-backup";
 
 /// What deleting a resource would affect. Resources are listed as `PLURAL/NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -3,7 +3,7 @@
 //! The API server calls [`admit`] and [`admit_deletion`] in a serializable transaction, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
 
-use dujiang_api::deletion::RETENTION_FINALIZER;
+use dujiang_api::resource::finalizers::RETENTION_FINALIZER;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{ConditionStatus, Document, Kind, Object, Resource};
 use dujiang_types::scope::is_name;

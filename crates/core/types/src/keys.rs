@@ -138,7 +138,7 @@ pub struct KeyView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RotationReason {
-    /// A removed or revoked control host had a version that is still trusted.
+    /// A removed or revoked host had a version that is still trusted.
     Exposed,
     /// A rotation has ended with several versions still trusted.
     Unfinished,

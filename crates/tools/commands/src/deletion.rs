@@ -1,6 +1,6 @@
 //! Sends the deletion of one resource, or gives up its final backup, and prints the outcome.
 
-use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
+use dujiang_api::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use dujiang_client::{Client, Method, Precondition, StatusCode};
 use dujiang_types::Failure;
 use reqwest::Response;

@@ -1,7 +1,7 @@
 //! The admission rules for deleting a resource, for writing while it is deleted, and for restoring it.
 
-use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::resource::finalizers::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::service::ServiceSpec;
 use dujiang_api::storage::bucket::BucketSpec;
 use dujiang_api::storage::cache::DurableCacheSpec;

@@ -34,6 +34,7 @@ use crate::application::route::{ANY_HOST, RouteLimits, RouteRule};
 use crate::application::workload::Workload;
 use crate::net::dns::DnsSpec;
 use crate::postgres::options::DatabaseOptions;
+use crate::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use crate::telemetry::Slo;
 
 /// An `Application` resource: a service that the platform runs and routes requests to.
@@ -312,8 +313,8 @@ impl Application {
     /// are complete, even if the application was suspended.
     pub fn runs_cache(&self) -> bool {
         let finalizers = &self.metadata.finalizers;
-        let awaits_backup = self.metadata.deleted_at.is_some()
-            && finalizers.contains(crate::deletion::FINAL_BACKUP_FINALIZER);
+        let awaits_backup =
+            self.metadata.deleted_at.is_some() && finalizers.contains(FINAL_BACKUP_FINALIZER);
 
         self.is_active() || (awaits_backup && self.spec.has_durable_cache())
     }

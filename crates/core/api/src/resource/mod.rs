@@ -3,6 +3,7 @@
 pub mod access_class;
 pub mod diff;
 pub mod discovery;
+pub mod finalizers;
 pub mod kind;
 pub mod registry;
 pub mod unknown_fields;

@@ -257,7 +257,7 @@ async fn first_observation_after_a_start_reports_a_changed_library() {
 }
 
 #[tokio::test]
-#[ignore = "extended: needs two major versions of PostgreSQL"]
+#[ignore = "full: needs two major versions of PostgreSQL"]
 async fn new_replica_takes_the_major_version_of_its_upstream() {
     let dir = temp_dir();
     let (a, _lease) = Box::pin(run_on(dir.path(), "18.1", 1)).await;
