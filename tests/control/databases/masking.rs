@@ -127,14 +127,8 @@ async fn only_an_administrator_with_approval_changes_the_rules() {
 #[ignore = "extended: starts a control plane"]
 async fn export_stays_out_of_dev_test_after_its_operation_is_archived() {
     let (server, hosts) = start().await;
-    let export = request(
-        &server,
-        "prod",
-        "export-database",
-        json!({"database": "web"}),
-    )
-    .await;
-    approve_as_another(&server, export).await;
+    let params = json!({"database": "web"});
+    request(&server, "prod", "export-database", params).await;
     let export = outcome(&server, &hosts, "export-database").await;
     assert_eq!(export.status.state, OperationState::Succeeded);
 

@@ -253,6 +253,12 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
         singleton: application.status.singleton.clone(),
         // The members must return to their volumes.
         members: application.status.members.clone(),
+        // A durable cache needs its hosts and ports until its final backup.
+        placement: if application.runs_cache() {
+            application.status.placement.clone()
+        } else {
+            BTreeMap::new()
+        },
         conditions: vec![Condition {
             kind: UPDATED.to_owned(),
             status: ConditionStatus::False,

@@ -93,7 +93,8 @@ impl Controller for FinalBackups {
     }
 }
 
-/// Whether a host still reports an instance of the application with this id.
+/// Whether a host still reports an instance of the application with this id. Hosts report the application's cache among
+/// its instances, but the cache does not count.
 pub fn has_instances(cluster: &Cluster, application: &str) -> bool {
     let fresh_ms = cluster.timing().fresh_ms;
     let observed = cluster.observed();
@@ -104,7 +105,7 @@ pub fn has_instances(cluster: &Cluster, application: &str) -> bool {
         .filter(|agent| cluster.age_ms(agent.at) <= fresh_ms)
         .flat_map(|agent| agent.report.instances.keys())
         .filter_map(|instance| instance.rsplit_once('-'))
-        .any(|(owner, _)| owner == application)
+        .any(|(owner, suffix)| owner == application && suffix != "cache")
 }
 
 /// Without a repository, a deleted resource stays until an administrator applies one, or an operator gives up the backup.

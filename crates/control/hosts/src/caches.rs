@@ -139,16 +139,10 @@ fn observe(cluster: &Cluster, application: &Application) -> CacheView {
         .filter_map(|(id, placement)| {
             let host = resources.hosts.get(id)?;
             let dc = resources.datacenters.get(&placement.dc)?;
-            // A deleted application leaves all hosts, but its cache's servers stay for the final backup.
-            let is_leaving = if application.is_active() {
-                next.leaving.contains(id) || !next.placement.contains_key(id)
-            } else {
-                !next.placement.contains_key(id)
-            };
             let state = CacheHost {
                 dc: placement.dc.clone(),
                 address: host.spec.socket(placement.cache_port),
-                is_leaving,
+                is_leaving: next.leaving.contains(id) || !next.placement.contains_key(id),
                 is_drained: dc.status.drained.is_some() || !host.status.phase.accepts_clients(),
                 report: fresh_report(cluster, application.id(), id),
             };

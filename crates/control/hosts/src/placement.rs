@@ -250,7 +250,9 @@ pub(crate) fn plan(
     }
 
     // A member of a durable cache keeps its host and port until the cache has replaced it.
-    if let Some(durable) = cache.get::<DurableCacheSpec>(application.id()) {
+    if application.runs_cache()
+        && let Some(durable) = cache.get::<DurableCacheSpec>(application.id())
+    {
         for host in durable
             .status
             .members

@@ -162,7 +162,7 @@ impl Planner<'_> {
     /// host or the application changes.
     pub fn plan(&self) -> Plan {
         let mut plan = Plan::default();
-        if self.application.is_active() {
+        if self.application.runs_cache() {
             for dc in &self.application.spec.data_centers {
                 self.plan_data_center(dc, &mut plan);
             }
