@@ -96,8 +96,8 @@ struct Args {
     #[arg(long)]
     require_kyc: bool,
     /// Open accounts for customers without a KYC record even in production, for example if another system verifies them.
-    #[arg(long, conflicts_with = "require_kyc")]
-    no_require_kyc: bool,
+    #[arg(long, env = "BANK_KYC_OPTIONAL")]
+    kyc_optional: bool,
     /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain
     #[arg(
         long,
@@ -195,7 +195,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         first_day,
         archive_after_days,
         require_kyc,
-        no_require_kyc,
+        kyc_optional,
         legacy_number_lengths,
         bank_code,
         bic,
@@ -212,7 +212,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         archive_after_days,
         identity,
         clearing,
-        require_kyc: (require_kyc || no_require_kyc).then_some(require_kyc),
+        require_kyc: (require_kyc || kyc_optional).then_some(require_kyc),
         legacy_number_lengths,
     });
 
