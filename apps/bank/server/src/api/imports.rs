@@ -18,6 +18,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::access::Access;
 use super::state::ApiState;
+use crate::catalog::expected::require_reference_data;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Amount};
 use crate::imports::legacy_credit::LegacyCredit;
@@ -210,6 +211,7 @@ impl TransactionBody for ImportWork<'_> {
             Action::Status => encode(&lifecycle::status(tx, import).await?),
             Action::Change(state) => encode(&lifecycle::change(tx, import, *state).await?),
             Action::Load(batch) => {
+                require_reference_data(tx).await?;
                 if !batch.dry_run {
                     lifecycle::admit(tx, import, batch).await?;
                 }

@@ -200,6 +200,14 @@ pub(crate) async fn require_arrived(tx: &Transaction, day: Date) -> Result<(), F
     Err(Failure::not_executed(Code::Overloaded, detail))
 }
 
+/// Fails as not executed if this unit is new, and lacks the reference data that is older than the unit.
+///
+/// Opening and importing accounts must call this, or the accounts could get the built-in fees and terms instead of the
+/// bank's. Loans and time deposits need a current account first.
+pub(crate) async fn require_reference_data(tx: &Transaction) -> Result<(), Failure> {
+    require_arrived(tx, BEGINNING).await
+}
+
 /// Returns the day on which a change from another unit counts as received, and before which it cannot apply.
 ///
 /// That is the open day, so that past days never change. A new unit has no past days, so it keeps the original dates.

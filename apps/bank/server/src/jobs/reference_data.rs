@@ -2,7 +2,8 @@
 //!
 //! When a unit first sees another unit in its units file, it sends that unit the products, rates, tables, exchange
 //! rates, credit unions and officers that it owns. Receiving an item twice has no effect. The new unit asks each other
-//! unit whether everything is delivered, and takes no cut-off until then. See [`crate::catalog::expected`].
+//! unit whether everything is delivered, and until then opens no account and takes no cut-off.
+//! See [`crate::catalog::expected`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

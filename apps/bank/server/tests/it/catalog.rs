@@ -613,8 +613,21 @@ async fn added_unit_gets_reference_data_before_its_first_cut_off() {
     let delayed = world.post_once(&path, &key, body.clone()).await;
     assert_eq!(delayed.status, 503, "{delayed:?}");
 
+    // The unit opens no account either, because the account could get the built-in terms.
+    let customer = format!("/v1/customers/{}", world.gateway.customer_of("unit-2"));
+    let name = json!({"name": "Li Bing"});
+    assert_eq!(world.put(&customer, &fresh_key(), name).await.status, 201);
+    let accounts = format!("{customer}/accounts");
+    let (opening_key, opening) = (fresh_key(), json!({"currency": "CNY"}));
+    let delayed = world
+        .post_once(&accounts, &opening_key, opening.clone())
+        .await;
+    assert_eq!(delayed.status, 503, "{delayed:?}");
+
     world.units[0].bank.add_remote_unit("unit-2", 8192);
     assert_eq!(world.post(&path, &key, body).await.status, 201);
+    let opened = world.post(&accounts, &opening_key, opening).await;
+    assert_eq!(opened.status, 201, "{opened:?}");
     let sql = "
         SELECT max(first_day), (SELECT count(*) FROM exchange_rates) FROM product_launches WHERE code = $1";
     let added = world.units[1].postgres.admin().await;

@@ -285,9 +285,9 @@ async fn aggregates_count_each_entry_once() {
 #[ignore = "extended: starts the bank and PostgreSQL"]
 async fn reports_cover_all_units() {
     let mut world = World::new(2).await;
-    world.units[0].bank.add_remote_unit("unit-2", 8192);
     world.account(0, 100_000, 0).await;
     world.account(1, 23_456, 0).await;
+    world.units[0].bank.add_remote_unit("unit-2", 8192);
     let report = wait_for("the report includes both units", || async {
         let report = world.get("/v1/reports/trial-balance").await.body;
         (report["tables"][0]["footer"][0][2] == "1,234.56").then_some(report)

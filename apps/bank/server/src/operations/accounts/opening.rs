@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
 use utoipa::ToSchema;
 
+use crate::catalog::expected::require_reference_data;
 use crate::catalog::products::{self, Offer, default_product};
 use crate::common::chart::CENTRE;
 use crate::common::errors::customer_not_found;
@@ -177,6 +178,7 @@ impl TransactionBody for OpenAccount {
         let customer = tx.query_opt(CUSTOMER, &[&self.customer]).await?;
         let customer = customer.ok_or_else(|| customer_not_found(&self.customer))?;
         require_eligible(customer.try_get("state")?, self.require_kyc)?;
+        require_reference_data(tx).await?;
         members::require(tx, &self.member).await?;
 
         let count: i64 = scalar(tx.query_opt(COUNT, &[&self.customer]).await?)?;
