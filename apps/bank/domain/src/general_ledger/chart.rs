@@ -108,17 +108,6 @@ pub enum NormalBalance {
     Either,
 }
 
-impl NormalBalance {
-    /// True if `balance` (positive for debit) is on the normal side.
-    pub fn allows(self, balance: i128) -> bool {
-        match self {
-            Self::Debit => balance >= 0,
-            Self::Credit => balance <= 0,
-            Self::Either => true,
-        }
-    }
-}
-
 /// The role of an internal general ledger account, such as cash or suspense. The bank finds these accounts by role, so
 /// that it does not depend on their codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]

@@ -4,13 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::general_ledger::chart::{Chart, ChartError, Code, Purpose, Side};
+use crate::general_ledger::chart::{Chart, ChartError, Code, Side};
 use crate::money::Money;
 use crate::parties::{BranchId, MemberId};
-
-/// The maximum number of overrides, each of which makes a member credit union or a branch use another general ledger
-/// code than the standard one.
-pub const OVERRIDES_MAX: usize = 100_000;
 
 /// A type of business event, such as a cash deposit, for which the mapping defines the general ledger codes to debit
 /// and to credit.
@@ -231,8 +227,7 @@ pub enum MappingError {
     /// The JSON text of the general ledger mapping could not be parsed.
     #[error("failed to parse the GL mapping")]
     Parse(#[source] serde_json::Error),
-    /// The general ledger code does not accept postings or, in an override, is a clearing code or has another account
-    /// class than the standard code.
+    /// The general ledger code does not accept postings.
     #[error("GL code {0} is not a valid postable account for this mapping")]
     Code(Code),
     /// The mapping does not define the general ledger codes of this business event, or defines them more than once.
@@ -253,9 +248,6 @@ pub enum MappingError {
     /// The amount is not positive.
     #[error("entry amount must be positive")]
     Amount,
-    /// The mapping already has [`OVERRIDES_MAX`] overrides of general ledger codes, so no more can be added.
-    #[error("at most {OVERRIDES_MAX} overrides are allowed")]
-    TooMany,
 }
 
 /// A validated mapping of events and product classes to GL codes.
@@ -263,9 +255,6 @@ pub enum MappingError {
 pub struct Mapping {
     products: BTreeMap<ProductClass, Product>,
     events: BTreeMap<Event, (Leg, Leg)>,
-    /// The general ledger codes that replace standard codes, by (member, branch, standard code). A branch of `None`
-    /// means all branches of the member.
-    overrides: BTreeMap<(MemberId, Option<BranchId>, Code), Code>,
 }
 
 impl Mapping {
@@ -280,7 +269,6 @@ impl Mapping {
         let mut mapping = Self {
             products: BTreeMap::new(),
             events: BTreeMap::new(),
-            overrides: BTreeMap::new(),
         };
         let postable = |code: Code| {
             if chart.is_postable(code) {
@@ -328,49 +316,6 @@ impl Mapping {
         }
     }
 
-    /// Makes a member, or one of its branches, use the GL code `replacement` instead of `standard`. Both codes must
-    /// have the same account class. Clearing codes cannot be overridden.
-    pub fn add_override(
-        &mut self,
-        chart: &Chart,
-        member: MemberId,
-        branch: Option<BranchId>,
-        standard: Code,
-        replacement: Code,
-    ) -> Result<(), MappingError> {
-        let class = |code| match chart.get(code) {
-            Some(account) if chart.is_postable(code) => Ok(account.class),
-            _ => Err(MappingError::Code(code)),
-        };
-        if class(standard)? != class(replacement)? {
-            return Err(MappingError::Code(replacement));
-        }
-
-        // In-transit amounts are found by these codes; an override would hide them.
-        let clears = [
-            Purpose::InTransit,
-            Purpose::Interbranch,
-            Purpose::Intermember,
-            Purpose::Clearing,
-        ];
-
-        if let Some(code) = clears
-            .map(|purpose| chart.for_purpose(purpose))
-            .into_iter()
-            .find(|character| [standard, replacement].contains(character))
-        {
-            return Err(MappingError::Code(code));
-        }
-
-        if self.overrides.len() >= OVERRIDES_MAX {
-            return Err(MappingError::TooMany);
-        }
-
-        self.overrides
-            .insert((member, branch, standard), replacement);
-        Ok(())
-    }
-
     /// Builds the debit entry and the credit entry of an accounting event in one branch. `other` is the product class
     /// of the second account, for events such as a transfer. Fails if the amount is not positive, or a needed product
     /// class is missing or unknown.
@@ -404,25 +349,12 @@ impl Mapping {
             };
             Ok(Entry {
                 entity: entity.clone(),
-                code: self.resolve(entity, code),
+                code,
                 side,
                 amount,
             })
         };
 
         Ok([entry(*debit, Side::Debit)?, entry(*credit, Side::Credit)?])
-    }
-
-    /// Returns the general ledger code that `entity` uses in place of `standard`: the branch's override, or else the
-    /// member's override, or else `standard` itself.
-    fn resolve(&self, entity: &BookingEntity, standard: Code) -> Code {
-        let at = |branch| {
-            self.overrides
-                .get(&(entity.member.clone(), branch, standard))
-                .copied()
-        };
-        at(Some(entity.branch.clone()))
-            .or_else(|| at(None))
-            .unwrap_or(standard)
     }
 }

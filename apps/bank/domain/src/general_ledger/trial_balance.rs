@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::general_ledger::chart::{Chart, Class, Code, Purpose, Side};
+use crate::general_ledger::chart::{Chart, Code, Purpose, Side};
 use crate::general_ledger::mapping::{BookingEntity, Entry};
 use crate::money::Currency;
 use crate::parties::{BranchId, MemberId};
@@ -85,19 +85,6 @@ pub struct Imbalance {
     pub currency: Currency,
     /// The total debits minus the total credits of the booking entity in this currency, in minor units.
     pub difference_minor: i128,
-}
-
-/// A balance opposite to its normal side, such as an overdraft. Informational, not an error.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AbnormalBalance {
-    /// The member credit union and branch in which the balance is on the unexpected side.
-    pub entity: BookingEntity,
-    /// Currency.
-    pub currency: Currency,
-    /// GL code.
-    pub code: Code,
-    /// The abnormal balance in minor units: positive for a debit balance, negative for a credit balance.
-    pub balance_minor: i128,
 }
 
 /// Debit and credit totals per booking entity, currency and GL code.
@@ -231,73 +218,5 @@ impl TrialBalance {
                 difference_minor,
             })
             .collect()
-    }
-
-    /// Returns the general ledger balances that are on the wrong side for their account, such as a debit balance on an
-    /// account for customers' deposits.
-    pub fn abnormal_balances(&self, chart: &Chart) -> Vec<AbnormalBalance> {
-        let abnormal = self.lines().filter(|(_, _, code, turnover)| {
-            chart
-                .get(*code)
-                .is_some_and(|account| !account.normal.allows(turnover.balance()))
-        });
-        let to_balance =
-            |(entity, currency, code, turnover): (&BookingEntity, Currency, Code, Turnover)| {
-                AbnormalBalance {
-                    entity: entity.clone(),
-                    currency,
-                    code,
-                    balance_minor: turnover.balance(),
-                }
-            };
-
-        abnormal.map(to_balance).collect()
-    }
-
-    /// Returns the debit and credit totals summed by four-digit header account, per booking entity and currency.
-    pub fn headings(&self) -> BTreeMap<(BookingEntity, Currency, Code), Turnover> {
-        let mut headings: BTreeMap<_, Turnover> = BTreeMap::new();
-        for (entity, currency, code, turnover) in self.lines() {
-            let heading = code.parent().unwrap_or(code);
-            headings
-                .entry((entity.clone(), currency, heading))
-                .or_default()
-                .add(turnover);
-        }
-
-        headings
-    }
-
-    /// Returns balances per member, currency and class, positive for debit. They sum to zero.
-    pub fn classes(&self, chart: &Chart) -> BTreeMap<(MemberId, Currency, Class), i128> {
-        let mut classes = BTreeMap::new();
-        for (entity, currency, code, turnover) in self.lines() {
-            if let Some(account) = chart.get(code) {
-                let key = (entity.member.clone(), currency, account.class);
-                *classes.entry(key).or_default() += turnover.balance();
-            }
-        }
-
-        classes
-    }
-
-    /// Returns net interbranch balances per member and currency; zero when nothing is in transit.
-    pub fn interbranch_balances(&self, chart: &Chart) -> BTreeMap<(MemberId, Currency), i128> {
-        let code = chart.for_purpose(Purpose::Interbranch);
-        let mut open = BTreeMap::new();
-        for (entity, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
-            *open.entry((entity.member.clone(), currency)).or_default() += turnover.balance();
-        }
-        open
-    }
-
-    /// Returns the group-wide balance per currency of a system account, such as [`Purpose::InTransit`].
-    pub fn group_balance(&self, chart: &Chart, purpose: Purpose) -> BTreeMap<Currency, i128> {
-        let code = chart.for_purpose(purpose);
-        let mut open = BTreeMap::new();
-        for (_, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
-            *open.entry(currency).or_default() += turnover.balance();
-        }
-        open
     }
 }

@@ -175,11 +175,6 @@ impl MessageErrors {
         &self.listed
     }
 
-    /// Returns the number of validation errors that were found but left out of the list, because the list was full.
-    pub fn omitted(&self) -> usize {
-        self.omitted
-    }
-
     /// True if there are no errors.
     pub fn is_empty(&self) -> bool {
         self.listed.is_empty()

@@ -265,17 +265,6 @@ pub struct Initiation {
     pub rejected: Vec<RejectedInstruction>,
 }
 
-impl Initiation {
-    /// True if no instruction or transfer was rejected.
-    pub fn is_fully_valid(&self) -> bool {
-        self.rejected.is_empty()
-            && self
-                .instructions
-                .iter()
-                .all(|instruction| instruction.rejected.is_empty())
-    }
-}
-
 /// Parses a message into valid and rejected parts. `Err` rejects the whole message.
 pub fn read(bytes: &[u8], window: DateWindow) -> Result<Initiation, MessageErrors> {
     let mut document = parse_document(bytes, &[NAMESPACE, NAMESPACE_2009], &SCHEMA)?;

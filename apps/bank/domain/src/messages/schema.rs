@@ -149,11 +149,6 @@ impl Validation {
         self.by_scope.remove(&scope)
     }
 
-    /// True if any error rejects exactly this part of the message: the whole message, one batch or one transfer.
-    pub fn has_errors(&self, scope: Scope) -> bool {
-        self.by_scope.contains_key(&scope)
-    }
-
     /// Returns all errors, whatever part of the message they concern, or `Ok` if there are none. Used for messages that
     /// are accepted or rejected as a whole.
     pub fn into_result(self) -> Result<(), MessageErrors> {

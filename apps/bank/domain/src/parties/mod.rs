@@ -10,6 +10,6 @@ pub mod relation;
 pub mod state;
 
 pub use identity::IdentityDocument;
-pub use institution::{AccountOwner, BranchId, MemberId};
+pub use institution::{BranchId, MemberId};
 pub use party::{Party, PartyId, PartyKind};
 pub use relation::{Relation, RelationError, RelationKind};

@@ -274,9 +274,6 @@ pub enum StateError {
         /// The action on the account that was refused, such as a debit.
         action: AccountAction,
     },
-    /// The debit is refused, because it would use funds that a block on the account has frozen.
-    #[error("{0} of the balance is frozen by blocks")]
-    FundsFrozen(Money),
     /// The account cannot make the given transition from the given lifecycle state.
     #[error("the account is {}: transition '{}' is not allowed", .0.name(), .1.name())]
     InvalidTransition(Lifecycle, LifecycleTransition),
@@ -372,23 +369,6 @@ impl AccountState {
         }
 
         Ok(frozen)
-    }
-
-    /// Checks that debiting `amount` from `balance` is permitted and leaves frozen funds intact.
-    pub fn permits_debit(
-        &self,
-        action: AccountAction,
-        amount: Money,
-        balance: Money,
-        day: Date,
-    ) -> Result<(), StateError> {
-        let Some(frozen) = self.permits(action, day)? else {
-            return Ok(());
-        };
-        if balance.checked_sub(amount)?.checked_sub(frozen)?.minor < 0 {
-            return Err(StateError::FundsFrozen(frozen));
-        }
-        Ok(())
     }
 
     /// Moves the account to its next lifecycle state. Fails if the current state does not allow `step`. Closing also

@@ -247,62 +247,6 @@ fn maps_events_to_standard_codes() {
 }
 
 #[test]
-fn applies_and_validates_overrides() {
-    let (chart, mut mapping) = standard();
-    let code = |text| Code::parse(text).unwrap();
-    let cash = code("100101");
-    let vault = code("100102");
-    let reserves = code("100302");
-    let member = MemberId::new("qingshen").unwrap();
-    let branch = BranchId::new("1").unwrap();
-    mapping
-        .add_override(&chart, member.clone(), None, cash, vault)
-        .unwrap();
-    mapping
-        .add_override(&chart, member.clone(), Some(branch), cash, reserves)
-        .unwrap();
-
-    let debit = |member, branch| {
-        let entries = mapping.entries(
-            Event::CashDeposit,
-            &booking_entity(member, branch),
-            &class("personal-current"),
-            None,
-            yuan(1),
-        );
-        entries.unwrap()[0].code
-    };
-    assert_eq!(debit("qingshen", "1"), reserves);
-    assert_eq!(debit("qingshen", "2"), vault);
-    assert_eq!(debit("danling", "1"), cash);
-
-    let mut other = mapping.clone();
-    assert!(matches!(
-        other.add_override(&chart, member.clone(), None, cash, code("201101")),
-        Err(MappingError::Code(_))
-    ));
-
-    for (standard, replacement) in [("300101", "300201"), ("300201", "300102")] {
-        let clears = other.add_override(
-            &chart,
-            member.clone(),
-            None,
-            code(standard),
-            code(replacement),
-        );
-        assert!(
-            matches!(clears, Err(MappingError::Code(_))),
-            "{standard} {replacement}"
-        );
-    }
-
-    assert!(matches!(
-        other.add_override(&chart, member, None, cash, code("1001")),
-        Err(MappingError::Code(_))
-    ));
-}
-
-#[test]
 fn reports_imbalances() {
     let (chart, mapping) = standard();
     let here = booking_entity("qingshen", "1");
@@ -354,34 +298,22 @@ fn reports_imbalances() {
         Err(TrialError::Code { .. })
     ));
 
-    entries = good.clone();
+    entries = good;
     entries[1].amount = yuan(0);
     assert!(matches!(
         TrialBalance::of(&chart, &entries),
         Err(TrialError::Amount { .. })
     ));
+}
 
-    let drawn = mapping
-        .entries(
-            Event::CashWithdrawal,
-            &here,
-            &class("personal-current"),
-            None,
-            yuan(30),
-        )
-        .unwrap();
-
-    let unusual = TrialBalance::of(&chart, &drawn)
-        .unwrap()
-        .abnormal_balances(&chart);
-    let actual: Vec<_> = unusual
-        .iter()
-        .map(|line| (line.code.to_string(), line.balance_minor))
-        .collect();
-    assert_eq!(
-        actual,
-        [("100101".to_owned(), -30), ("201101".to_owned(), 30)]
-    );
+/// Each member's balance on the account for `purpose`, in a trial balance with one currency.
+fn balances(trial: &TrialBalance, chart: &Chart, purpose: Purpose) -> Vec<i128> {
+    let code = chart.for_purpose(purpose);
+    let mut sums: BTreeMap<&MemberId, i128> = BTreeMap::new();
+    for (entity, _, _, turnover) in trial.lines().filter(|line| line.2 == code) {
+        *sums.entry(&entity.member).or_default() += turnover.balance();
+    }
+    sums.into_values().collect()
 }
 
 #[test]
@@ -402,10 +334,7 @@ fn tracks_amounts_in_transit() {
     let mut entries = book(Event::BranchTransferSent, "1", 70).to_vec();
     let open = |entries: &[Entry]| {
         let trial = TrialBalance::of(&chart, entries).unwrap();
-        trial
-            .interbranch_balances(&chart)
-            .into_values()
-            .collect::<Vec<_>>()
+        balances(&trial, &chart, Purpose::Interbranch)
     };
     assert_eq!(open(&entries), [-70]);
 
@@ -414,10 +343,7 @@ fn tracks_amounts_in_transit() {
 
     entries.extend(book(Event::UnitTransferSent, "1", 5));
     let trial = TrialBalance::of(&chart, &entries).unwrap();
-    assert_eq!(
-        trial.group_balance(&chart, Purpose::InTransit),
-        BTreeMap::from([(Currency::CNY, -5)])
-    );
+    assert_eq!(balances(&trial, &chart, Purpose::InTransit), [-5]);
     assert!(trial.imbalances().is_empty());
 }
 
@@ -451,17 +377,6 @@ proptest! {
             .collect();
         let trial = TrialBalance::of(&chart, &entries).unwrap();
         prop_assert!(trial.imbalances().is_empty());
-        // A member's classes sum to zero, and header totals match their accounts.
-        let mut sums: BTreeMap<_, i128> = BTreeMap::new();
-        for ((member, currency, _), balance) in trial.classes(&chart) {
-            *sums.entry((member, currency)).or_default() += balance;
-        }
-        prop_assert!(sums.values().all(|sum| *sum == 0));
-        let all = |turnovers: &mut dyn Iterator<Item = i128>| turnovers.sum::<i128>();
-        prop_assert_eq!(
-            all(&mut trial.lines().map(|line| line.3.debits)),
-            all(&mut trial.headings().values().map(|turnover| turnover.debits))
-        );
         // Removing one entry unbalances exactly its entity.
         if let Some(cut) = (!entries.is_empty()).then(|| cut % entries.len()) {
             let mut less = entries.clone();
@@ -496,8 +411,8 @@ proptest! {
         let entries: Vec<Entry> = payments.iter().flat_map(lines).collect();
         let trial = cleared(&entries);
         prop_assert!(trial.imbalances().is_empty());
-        prop_assert!(trial.interbranch_balances(&chart).values().all(|minor| *minor == 0));
-        prop_assert!(trial.group_balance(&chart, Purpose::Intermember).values().all(|minor| *minor == 0));
+        prop_assert!(balances(&trial, &chart, Purpose::Interbranch).iter().all(|minor| *minor == 0));
+        prop_assert_eq!(balances(&trial, &chart, Purpose::Intermember).iter().sum::<i128>(), 0);
         // Positions are additive, so they need not be posted with each payment.
         let mut positions: BTreeMap<MemberId, i128> = BTreeMap::new();
         for payment in &payments {

@@ -56,11 +56,6 @@ impl CreditCode {
     pub fn as_str(&self) -> &str {
         &self.0
     }
-
-    /// The GB 11714 organisation code: characters 9 to 17.
-    pub fn organisation(&self) -> &str {
-        &self.0[8..17]
-    }
 }
 
 impl fmt::Debug for CreditCode {
@@ -92,7 +87,6 @@ mod tests {
     #[test]
     fn validates_codes() {
         let code = CreditCode::parse("91350100M000100Y43").unwrap();
-        assert_eq!(code.organisation(), "M000100Y4");
         assert_eq!(CreditCode::parse("91350100m000100y43"), Ok(code));
 
         for (text, error) in [

@@ -8,7 +8,13 @@ use super::samples::{CLEARED, WAGES, assert_error, cleared, terms, wages};
 #[test]
 fn parses_valid_messages() {
     let message = wages("W-1", "W-1").unwrap();
-    assert!(message.is_fully_valid());
+    assert!(message.rejected.is_empty());
+    assert!(
+        message
+            .instructions
+            .iter()
+            .all(|batch| batch.rejected.is_empty())
+    );
 
     let batch = &message.instructions[0];
     assert_eq!(

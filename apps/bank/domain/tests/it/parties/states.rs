@@ -252,21 +252,15 @@ fn frozen_amounts_accumulate() {
         state.block(court).unwrap();
     }
 
-    let take = |minor, day| state.permits_debit(AccountAction::Debit, yuan(minor), yuan(1000), day);
-    assert_eq!(take(500, TODAY), Ok(()));
-    assert_eq!(take(501, TODAY), Err(StateError::FundsFrozen(yuan(500))));
-    assert_eq!(take(1000, date(2027, 11, 23)), Ok(()), "after the last day");
-    assert_eq!(take(1000, date(2026, 11, 22)), Ok(()), "before the first");
+    let frozen = |day| state.permits(AccountAction::Debit, day);
+    assert_eq!(frozen(TODAY), Ok(Some(yuan(500))));
+    assert_eq!(frozen(date(2027, 11, 23)), Ok(None), "after the last day");
+    assert_eq!(frozen(date(2026, 11, 22)), Ok(None), "before the first");
     assert!(matches!(
         state.permits(AccountAction::Closing, TODAY),
         Err(StateError::Blocked { id: 1, .. })
     ));
 
-    let dollars = Money::new(1, "USD".parse().unwrap());
-    assert!(matches!(
-        state.permits_debit(AccountAction::Debit, dollars, dollars, TODAY),
-        Err(StateError::Money(_))
-    ));
     assert!(
         state.lift(1, BlockReason::Bank).is_err(),
         "the bank cannot lift a legal freeze"
@@ -347,8 +341,6 @@ proptest! {
     fn frozen_funds_cannot_be_debited(
         steps in prop::collection::vec(prop::sample::select(LifecycleTransition::ALL.to_vec()), 0..8),
         held in prop::collection::vec(1..1000_i64, 0..5),
-        amount in 1..5000_i64,
-        balance in 0..5000_i64,
     ) {
         let mut state = AccountState::opened();
         for step in steps {
@@ -358,8 +350,8 @@ proptest! {
             let _ = state.block(Block { amount: Some(yuan(*minor)), ..block(id, BlockScope::Debits) });
         }
         let frozen: i64 = state.blocks().iter().filter_map(|block| block.amount).map(|amount| amount.minor).sum();
-        let taken = state.permits_debit(AccountAction::Debit, yuan(amount), yuan(balance), TODAY).is_ok();
-        let free = state.blocks().is_empty() || balance - amount >= frozen;
-        prop_assert_eq!(taken, state.lifecycle() == Lifecycle::Active && free);
+        let is_active = state.lifecycle() == Lifecycle::Active;
+        let expected = is_active.then(|| (frozen > 0).then(|| yuan(frozen)));
+        prop_assert_eq!(state.permits(AccountAction::Debit, TODAY).ok(), expected);
     }
 }
