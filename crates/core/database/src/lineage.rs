@@ -210,17 +210,6 @@ impl Lineage {
         }
     }
 
-    /// The backups of every database that served at the time `at`, or most recently if `at` is `None`.
-    ///
-    /// # Errors
-    /// If any of these databases has no series.
-    pub fn sources(&self, at: Option<Timestamp>) -> Result<Vec<BackupSource>, LineageError> {
-        self.serving(&[SlotRange::ALL], at)
-            .into_iter()
-            .map(|(database, period)| BackupSource::during(database, period))
-            .collect()
-    }
-
     /// Finds the series of backups with this name. Units that were restored together from one parent have series with
     /// the same name, so the series in the directory of `unit` is preferred.
     ///
@@ -330,9 +319,6 @@ mod tests {
             assert_eq!(source.series, series, "{second:?}");
             assert_eq!(source.slots, slots(held), "{second:?}");
         }
-
-        let count = |second| lineage().sources(Some(at(second))).unwrap().len();
-        assert_eq!([9, 39, 40, 50].map(count), [0, 1, 2, 2]);
     }
 
     #[test]

@@ -53,11 +53,6 @@ macro_rules! error_codes {
             pub fn status(self) -> u16 {
                 $crate::error::ErrorCode::definition(self).1
             }
-
-            /// The short English summary of this error code, which is the same for every occurrence.
-            pub fn title(self) -> &'static str {
-                $crate::error::ErrorCode::definition(self).2
-            }
         }
 
         impl ::std::fmt::Display for $codes {
