@@ -22,7 +22,7 @@ use dujiang_service::routes;
 use dujiang_types::OperationId;
 use dujiang_workflow::{Progress, Step};
 
-use super::task::{self, COPY_TIMEOUT_S, Outcome};
+use super::task::{self, COPY_TIMEOUT_S};
 
 pub(super) fn routes(all: &mut Routes) {
     all.add(Action::DatabasesTransfer, routes!(upload_service_dump));
@@ -71,17 +71,9 @@ impl Workflow for ImportWorkflow {
             sha256: params.sha256.clone(),
         };
 
-        match task::poll(cluster, operation, &params.service, action).await? {
-            Outcome::Running => return Ok(Progress::Waiting),
-            Outcome::Succeeded(outcome) => {
-                operation
-                    .status
-                    .log("completed", outcome.summary, cluster.now());
-            }
-            // There is nothing to undo, and a repetition would lack the dump.
-            Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
-        }
-        Ok(Progress::Done)
+        let outcome = task::poll(cluster, operation, &params.service, action).await?;
+        // After a failure there is nothing to undo, and a repetition would lack the dump.
+        Ok(outcome.conclude(cluster, operation))
     }
 }
 

@@ -176,17 +176,35 @@ async fn save_current(
     Ok(Progress::Done)
 }
 
+/// Starts or polls the task that performs `action` on the chosen backup.
+async fn poll_script(
+    cluster: &Cluster,
+    params: &RestoreService,
+    operation: &mut Operation,
+    action: fn(FileBackup) -> MemberAction,
+) -> ApiResult<(Service, Outcome)> {
+    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
+    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
+    let source_uid = record.map(|record| record.spec.uid);
+
+    let outcome = task::poll_from(
+        cluster,
+        operation,
+        &params.service,
+        action(backup),
+        source_uid,
+    )
+    .await?;
+    Ok((service, outcome))
+}
+
 async fn verify(
     cluster: &Cluster,
     params: &RestoreService,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
-    let source_uid = record.map(|record| record.spec.uid);
-
-    let action = MemberAction::Verify(backup);
-    match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
+    let (service, outcome) = poll_script(cluster, params, operation, MemberAction::Verify).await?;
+    match outcome {
         Outcome::Running => Ok(Progress::Waiting),
         Outcome::Succeeded(outcome) => {
             operation
@@ -203,20 +221,7 @@ async fn restore(
     params: &RestoreService,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
-    let source_uid = record.map(|record| record.spec.uid);
-
-    let action = MemberAction::Restore(backup);
-    match task::poll_from(cluster, operation, &params.service, action, source_uid).await? {
-        Outcome::Running => return Ok(Progress::Waiting),
-        Outcome::Succeeded(outcome) => {
-            operation
-                .status
-                .log("completed", outcome.summary, cluster.now());
-        }
-        // There is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
-        Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
-    }
-    Ok(Progress::Done)
+    let (_, outcome) = poll_script(cluster, params, operation, MemberAction::Restore).await?;
+    // After a failure there is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
+    Ok(outcome.conclude(cluster, operation))
 }

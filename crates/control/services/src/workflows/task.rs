@@ -68,6 +68,20 @@ impl Outcome {
             Self::Failed(cause) => Err(rejected(cause)),
         }
     }
+
+    /// The result of a last step that replaces a service's data. The task's failure ends the operation without an undo.
+    pub(super) fn conclude(self, cluster: &Cluster, operation: &mut Operation) -> Progress {
+        match self {
+            Self::Running => return Progress::Waiting,
+            Self::Succeeded(outcome) => {
+                operation
+                    .status
+                    .log("completed", outcome.summary, cluster.now());
+            }
+            Self::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
+        }
+        Progress::Done
+    }
 }
 
 /// Starts or polls the task that performs `action` for the operation's current step. The task never changes its host,
