@@ -73,7 +73,7 @@ fn split_parenthesized(text: &str) -> Option<(&str, &str)> {
 }
 
 fn bundled_rules() -> Value {
-    serde_saphyr::from_str(RULES).expect("the bundled rules are valid YAML")
+    dujiang_yaml::parse_foreign(RULES).expect("the bundled rules are valid YAML")
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -86,7 +86,7 @@ pub(super) fn defaults(
     configuration: &BTreeMap<String, String>,
 ) -> Defaults {
     let rules: Vec<Rule> =
-        serde_saphyr::from_str(include_str!("spring.yaml")).expect("a test reads the rules");
+        dujiang_yaml::parse_foreign(include_str!("spring.yaml")).expect("a test reads the rules");
 
     let mut probe = None;
     let mut candidates: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();

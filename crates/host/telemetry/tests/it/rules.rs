@@ -41,7 +41,7 @@ fn run_promtool(file: &str) {
 /// Flattens `all[].each[]` of a YAML file in `rules/`.
 fn listed(file: &str, all: &str, each: &str) -> Vec<Value> {
     let text = std::fs::read_to_string(crate_dir().join("rules").join(file)).unwrap();
-    let read: Value = serde_saphyr::from_str(&text).unwrap();
+    let read: Value = dujiang_yaml::parse_foreign(&text).unwrap();
     let all = read[all].as_array().unwrap().iter();
     all.flat_map(|one| one[each].as_array().unwrap())
         .cloned()
