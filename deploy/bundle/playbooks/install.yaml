@@ -55,7 +55,7 @@
     - name: Check that a control host can admit the others
       assert:
         that: sponsor != '' and state.stdout != 'locked'
-        fail_msg: "{{ 'the data directory is locked; run dujiang disk unlock' if state.stdout == 'locked' else 'no control host is installed; see disaster-recovery.md' }}"
+        fail_msg: "{{ 'the data directory is locked; run dujiang disk unlock' if state.stdout == 'locked' else 'no control host is installed; see StoreRestore in docs/runbooks/control-plane.md' }}"
         quiet: true
 
     - name: Encrypt the data directory
