@@ -5,7 +5,7 @@ use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::storage::cache::{CacheStatus, DurableCacheSpec, READY, REPLICATED};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts;
-use dujiang_harness::server::{TestServer, host};
+use dujiang_harness::server::{TestServer, host, problem};
 use dujiang_harness::tenants::make_cloud;
 use serde_json::json;
 
@@ -16,6 +16,53 @@ const CACHE: &str = "/v1/caches/web?scope=emei/web/dev";
 fn status(resources: &ResourceCache) -> CacheStatus {
     let cache = resources.caches.values().next();
     cache.map(|cache| cache.status.clone()).unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn resumed_cache_returns_to_its_data() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    server
+        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+        .await;
+    let hosts = fake_hosts::start(&server).await;
+    let is_ready = |resources: &ResourceCache| status(resources).meets(READY);
+
+    let mut application = web("web.localhost");
+    application["spec"]["database"] = json!(false);
+    application["spec"]["data_centers"] = json!(["a"]);
+    application["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
+    server.put(WEB, &application).await;
+    hosts.until(&server, "ready", &is_ready).await;
+    let holder = status(&server.app().unguarded_snapshot()).primary.unwrap();
+
+    application["spec"]["suspended"] = json!(true);
+    server.put(WEB, &application).await;
+    hosts
+        .until(&server, "stopped", &|resources| !is_ready(resources))
+        .await;
+    server
+        .wait_for(WEB, |web| {
+            web["status"]["placement"][holder.as_str()].is_null()
+        })
+        .await;
+
+    let mut ordinary = application.clone();
+    ordinary["spec"]["cache"] = json!({"memory_mib": 8});
+    let refusal = problem(server.try_put(WEB, &ordinary).await).await;
+    assert!(format!("{refusal:?}").contains("holds data"), "{refusal:?}");
+
+    // A new placement would now choose the other host.
+    hosts
+        .run(&server, "cordon-host", json!({"host": holder}))
+        .await;
+    application["spec"]["suspended"] = json!(false);
+    server.put(WEB, &application).await;
+    hosts.until(&server, "ready again", &is_ready).await;
+
+    let members = status(&server.app().unguarded_snapshot()).members;
+    assert_eq!(members.into_keys().collect::<Vec<_>>(), [holder]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -196,10 +196,13 @@ pub(crate) fn plan(
 ) -> Plan {
     let with_replicas = replica_hosts(cache, application.id());
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
-    let hosts = cache
-        .hosts
-        .iter()
-        .filter(|(_, host)| application.spec.data_centers.contains(&host.spec.dc));
+    let durable = cache
+        .get::<DurableCacheSpec>(application.id())
+        .map(|durable| &durable.status);
+    let hosts = cache.hosts.iter().filter(|(id, host)| {
+        application.spec.data_centers.contains(&host.spec.dc)
+            || durable.is_some_and(|durable| durable.members.contains_key(*id))
+    });
     let candidates: Vec<Candidate> = hosts
         .map(|(id, host)| Candidate {
             id,
@@ -234,6 +237,7 @@ pub(crate) fn plan(
         application,
         zone: zone_of(cache, application.scope()),
         candidates: &candidates,
+        cache: durable,
         load: &|host| loads.get(host).cloned().unwrap_or_default(),
     };
     let mut plan = planner.plan();
@@ -247,20 +251,6 @@ pub(crate) fn plan(
         && cache.hosts.contains_key(host)
     {
         plan.keep(application, host);
-    }
-
-    // A member of a durable cache keeps its host and port until the cache has replaced it.
-    if application.runs_cache()
-        && let Some(durable) = cache.get::<DurableCacheSpec>(application.id())
-    {
-        for host in durable
-            .status
-            .members
-            .keys()
-            .filter(|host| cache.hosts.contains_key(*host))
-        {
-            plan.keep(application, host);
-        }
     }
 
     plan

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::application::instances::InstancePlacement;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
+use dujiang_api::storage::cache::CacheStatus;
 use dujiang_types::{DcId, HostId};
 
 /// Whether a host's agent still reports to the control plane, which decides whether the host's instances stay or are
@@ -150,8 +151,10 @@ pub struct Planner<'a> {
     pub application: &'a Application,
     /// The application's security zone. A host that is chosen for further instances must accept this zone.
     pub zone: &'a str,
-    /// The hosts in the application's data centers.
+    /// The hosts in the application's data centers, and the hosts of its durable cache.
     pub candidates: &'a [Candidate<'a>],
+    /// The status of the application's durable cache, whose members have the data even while the application is stopped.
+    pub cache: Option<&'a CacheStatus>,
     /// Returns the load of all **other** applications on a host. The planner calls this function only when it adds
     /// instances.
     pub load: &'a dyn Fn(&HostId) -> HostLoad,
@@ -166,9 +169,31 @@ impl Planner<'_> {
             for dc in &self.application.spec.data_centers {
                 self.plan_data_center(dc, &mut plan);
             }
+            self.keep_cache_hosts(&mut plan);
         }
 
         plan
+    }
+
+    /// Adds the remaining hosts of the durable cache, whatever their state, as hosts to leave. The cache gives up a
+    /// member only after a replacement has copied the data.
+    fn keep_cache_hosts(&self, plan: &mut Plan) {
+        for candidate in self.candidates {
+            if !self.has_cache(candidate) || plan.placement.contains_key(candidate.id) {
+                continue;
+            }
+
+            if self.current(candidate).is_some() {
+                plan.keep(self.application, candidate.id);
+            } else if let Some(placement) = self.allocate(candidate) {
+                plan.placement.insert(candidate.id.clone(), placement);
+                plan.leaving.insert(candidate.id.clone());
+            } else {
+                let dc = &candidate.host.spec.dc;
+                plan.errors
+                    .insert(dc.clone(), PlacementError::NoCapacity(dc.clone()));
+            }
+        }
     }
 
     fn plan_data_center(&self, dc: &DcId, plan: &mut Plan) {
@@ -245,7 +270,7 @@ impl Planner<'_> {
     }
 
     /// Chooses the hosts in `dc` that count toward the wanted number: first hosts with replicas, then hosts that
-    /// already run the application, then new hosts.
+    /// already run the application or have its durable cache, then new hosts.
     fn choose<'c>(
         &self,
         dc: &DcId,
@@ -266,12 +291,15 @@ impl Planner<'_> {
             .iter()
             .copied()
             .filter(|candidate| !candidate.has_replica && self.is_eligible(candidate, is_first))
-            .partition(|candidate| self.current(candidate).is_some());
+            .partition(|candidate| self.is_in_use(candidate));
         let eligible = chosen.len() + current.len() + new.len();
 
-        // Capacity is checked only when instances are added, so lowering it evicts nothing.
+        // Capacity is checked only when instances are added, so lowering it evicts nothing. A stopped application
+        // returns to its cache's data even on a full host.
         current.retain(|candidate| {
-            !self.needs_ports(candidate) || self.utilization(candidate).is_some()
+            self.current(candidate).is_none()
+                || !self.needs_ports(candidate)
+                || self.utilization(candidate).is_some()
         });
         current.sort_by_key(|candidate| !candidate.is_ready);
         current.truncate(wanted.saturating_sub(chosen.len()));
@@ -315,7 +343,7 @@ impl Planner<'_> {
         {
             return false;
         }
-        if self.current(candidate).is_some() {
+        if self.is_in_use(candidate) {
             return candidate.phase.accepts_clients() && candidate.liveness != Liveness::Lost;
         }
 
@@ -331,6 +359,15 @@ impl Planner<'_> {
 
     fn current(&self, candidate: &Candidate) -> Option<&InstancePlacement> {
         self.application.status.placement.get(candidate.id)
+    }
+
+    fn has_cache(&self, candidate: &Candidate) -> bool {
+        self.cache
+            .is_some_and(|cache| cache.members.contains_key(candidate.id))
+    }
+
+    fn is_in_use(&self, candidate: &Candidate) -> bool {
+        self.current(candidate).is_some() || self.has_cache(candidate)
     }
 
     fn port_count(&self) -> usize {
@@ -438,6 +475,7 @@ mod tests {
             application,
             zone: "internal",
             candidates,
+            cache: None,
             load: &|_| load.clone(),
         };
         planner.plan()
@@ -555,6 +593,52 @@ mod tests {
 
         orders.status.replace_member(0);
         assert_eq!(place(&mut orders, &candidates), ["second"]);
+    }
+
+    #[test]
+    fn resumed_application_returns_to_the_data_of_its_cache() {
+        let members = json!({"members": {"second": {"dc": "a", "address": "10.0.0.1:1"}}});
+        let cache: CacheStatus = serde_json::from_value(members).unwrap();
+        let first = host("first", json!({}));
+        let second = host("second", json!({}));
+        let full = host("second", json!({"capacity": {"memory_mib": 99}}));
+        let mut elsewhere = host("second", json!({}));
+        elsewhere.1.spec.dc = "b".parse().unwrap();
+
+        for (holder, phase, liveness, must_leave) in [
+            (&second, HostPhase::Active, Liveness::Reporting, false),
+            (&second, HostPhase::Active, Liveness::Unknown, false),
+            (&full, HostPhase::Active, Liveness::Reporting, false),
+            (&second, HostPhase::Drained, Liveness::Reporting, true),
+            (&second, HostPhase::Active, Liveness::Lost, true),
+            (&elsewhere, HostPhase::Active, Liveness::Reporting, true),
+        ] {
+            let mut candidates = [&first, holder].map(candidate);
+            candidates[1].phase = phase;
+            candidates[1].liveness = liveness;
+            let next = |application: &Application| {
+                let planner = Planner {
+                    application,
+                    zone: "internal",
+                    candidates: &candidates,
+                    cache: Some(&cache),
+                    load: &|_| HostLoad::default(),
+                };
+                planner.plan()
+            };
+
+            let mut web = application();
+            let resumed = next(&web);
+            assert!(resumed.placement.contains_key(&holder.0), "{resumed:?}");
+            assert_eq!(resumed.leaving.contains(&holder.0), must_leave);
+            assert_eq!(resumed.placement.contains_key(&first.0), must_leave);
+
+            web.status.placement.clone_from(&resumed.placement);
+            assert_eq!(next(&web), resumed);
+
+            web.spec.suspended = true;
+            assert_eq!(next(&web), Plan::default());
+        }
     }
 
     #[test]
