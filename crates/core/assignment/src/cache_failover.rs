@@ -342,16 +342,23 @@ impl CacheView {
                 .any(|(_, report)| (report.marker.epoch, report.sync_version) > recorded)
     }
 
-    /// Whether a server reports damaged data, and no intact server that reports has had every acknowledged write.
+    /// Whether data is damaged or all servers have lost their data, and no intact server that reports has had every
+    /// acknowledged write.
     fn lacks_intact_data(&self, status: &CacheStatus) -> bool {
         let reports = self.reports(status);
         let has_intact_holder = reports.iter().any(|(host, report)| {
             is_intact(report) && (status.is_primary(host) || status.sync.proven.contains_key(*host))
         });
 
+        // A missing directory takes its checksums with it, so its server reports no damage.
+        let is_erased = reports.len() == status.members.len()
+            && reports
+                .iter()
+                .all(|(_, report)| report.marker.epoch == Epoch(0));
+
         status.confirmed_epoch > Epoch(0)
             && !has_intact_holder
-            && reports.iter().any(|(_, report)| report.is_damaged)
+            && (is_erased || reports.iter().any(|(_, report)| report.is_damaged))
     }
 
     /// Returns the best server for the next epoch, and how long its election must wait for other servers, in

@@ -132,6 +132,17 @@ impl Model {
         }
     }
 
+    /// Restarts a server without its directory.
+    fn erase(&mut self, index: usize) {
+        self.restart(index);
+        let server = &mut self.servers[index];
+        server.writes.clear();
+        server.report = CacheReport {
+            run_id: server.report.run_id.clone(),
+            ..CacheReport::default()
+        };
+    }
+
     fn has_acknowledged_writes(&self, index: usize) -> bool {
         let writes = &self.servers[index].writes;
         self.acknowledged.iter().all(|write| writes.contains(write))
@@ -237,12 +248,7 @@ proptest! {
             match step {
                 0 => model.stop(index),
                 1 => model.servers[index].is_down = false,
-                2 => {
-                    model.restart(erased);
-                    model.servers[erased].writes.clear();
-                    let report = &mut model.servers[erased].report;
-                    *report = CacheReport { run_id: report.run_id.clone(), ..CacheReport::default() };
-                }
+                2 => model.erase(erased),
                 3 => model.now_ms += 60_000,
                 4..=6 => model.decide(),
                 _ => model.run_agent(index),
@@ -273,6 +279,28 @@ fn shortened_data_is_replaced_and_never_copied() {
         let repaired = model.status.last_repair.map(|repair| repair.host);
         assert_eq!(repaired, (damaged == 0).then(|| host(0)));
     }
+}
+
+#[test]
+fn empty_servers_never_replace_data_without_consent() {
+    let mut model = Model::serving();
+    model.stop(0);
+    model.erase(1);
+    model.erase(2);
+    model.settle();
+    assert!(!model.status.meets(READY));
+
+    model.servers[0].is_down = false;
+    model.settle();
+    assert!(model.servers.iter().all(|server| server.writes == [0]));
+
+    (0..3).for_each(|index| model.erase(index));
+    model.settle();
+    assert!(!model.status.meets(READY));
+
+    model.unclean_failover = true;
+    model.settle();
+    assert!(model.status.meets(READY));
 }
 
 #[test]
