@@ -149,10 +149,11 @@ async fn back_up_cache(cluster: &Cluster, application: &Application) -> ApiResul
     // A cache has no data before its first primary, and no usable data after an interrupted restore.
     let has_data =
         cache.is_some_and(|cache| cache.status.epoch > Epoch(0) && !cache.status.is_incomplete);
-    if !has_data || !application.spec.has_durable_cache() {
+    if !has_data {
         return Ok(true);
     }
-    if cluster.check_feature(Feature::CacheBackup).is_err()
+    if !application.spec.has_durable_cache()
+        || cluster.check_feature(Feature::CacheBackup).is_err()
         || !has_repository(cluster, DEFAULT_REPOSITORY)
     {
         return Ok(false);

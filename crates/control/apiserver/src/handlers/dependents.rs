@@ -7,6 +7,7 @@ use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::deletion::Dependents;
 use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::deletion::DependencyGraph;
@@ -37,7 +38,9 @@ pub(super) async fn dependents(
             UnitSpec::KIND => resources
                 .get::<UnitSpec>(part.id())
                 .map(|unit| unit.spec.repository()),
-            BucketSpec::KIND | ReplicatedVolumeSpec::KIND => Some(DEFAULT_REPOSITORY),
+            BucketSpec::KIND | ReplicatedVolumeSpec::KIND | DurableCacheSpec::KIND => {
+                Some(DEFAULT_REPOSITORY)
+            }
             ApplicationSpec::KIND if part.spec["members"]["scripts"]["backup"].is_array() => {
                 Some(DEFAULT_REPOSITORY)
             }
