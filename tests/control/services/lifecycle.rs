@@ -6,6 +6,7 @@ use dujiang_api::application::member_set::{CLUSTER_SECRET, volumes_dir};
 use dujiang_api::deletion::{FinalBackupSpec, TombstoneSpec};
 use dujiang_api::service::ServiceSpec;
 use dujiang_assignment::Work;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::server::problem;
 use dujiang_harness::tenants::id;
 use dujiang_pki::SigningRequest;
@@ -157,6 +158,36 @@ async fn members_follow_the_class_only_when_the_service_changes() {
         .map(|revision| revision.template.command)
         .collect();
     assert_eq!(commands, ["serve-2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_application_without_parts_keeps_the_volumes_of_its_members() {
+    let platform = Box::pin(Platform::start(DEV)).await;
+    let Platform { hosts, server, .. } = &platform;
+    set_retention(server, 1).await;
+
+    let application = platform.path("applications");
+    let mut document = caller(&json!({}));
+    document["spec"]["members"] = json!({"volume_mib": 64, "scripts": {"status": ["status"]},
+        "ports": {"mqtt": {"port": 1883}}});
+    server.put(&application, &document).await;
+    server
+        .wait_for(&application, |stored| {
+            stored["status"]["members"].is_object()
+        })
+        .await;
+    let tombstone = TombstoneSpec::name_for(&volumes_dir(&platform.members().routes.uid));
+    let is_erased = |cache: &ResourceCache| cache.get::<TombstoneSpec>(&tombstone).is_some();
+
+    let (status, body) = delete(server, &format!("{application}&cascade=true")).await;
+    assert_eq!(status, 200, "{body}");
+    server.advance(Duration::from_secs(120)).await;
+    hosts.tick(server).await;
+    assert!(!is_erased(&server.app().unguarded_snapshot()));
+
+    set_retention(server, 0).await;
+    platform.until("purged", &is_erased).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,8 @@ use dujiang_control_core::accounts::users;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::deletion::{
-    DependencyGraph, PURGE_FINALIZER, defined_scope, final_backups, reserve_name,
+    DependencyGraph, PURGE_FINALIZER, defined_scope, final_backups, has_member_volumes,
+    reserve_name,
 };
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::{Cluster, codec};
@@ -135,7 +136,7 @@ fn next_step(
 
     if !finalizers.contains(PURGE_FINALIZER) {
         let is_expired = graph.purge_at(target).is_some_and(|at| at <= cluster.now());
-        if !is_expired && !impact.parts.is_empty() {
+        if !is_expired && (!impact.parts.is_empty() || has_member_volumes(target)) {
             return Ok(None);
         }
 

@@ -44,6 +44,12 @@ pub fn defined_scope(document: &Document) -> Option<Scope> {
     Some(document.inner_scope()).filter(|inner| inner != document.scope() && !inner.is_built_in())
 }
 
+/// Whether the resource is an application with members. Their volumes are not parts, but are erased with the
+/// application.
+pub fn has_member_volumes(document: &Document) -> bool {
+    document.kind == ApplicationSpec::KIND && !document.spec["members"].is_null()
+}
+
 impl<'a> DependencyGraph<'a> {
     /// Creates a dependency graph over the cache's latest snapshot of all resources.
     pub fn new(cluster: &'a Cluster) -> Self {

@@ -6,7 +6,7 @@ mod graph;
 mod rules;
 mod tombstones;
 
-pub use graph::{DependencyGraph, Impact, defined_scope};
+pub use graph::{DependencyGraph, Impact, defined_scope, has_member_volumes};
 pub use rules::{
     PURGE_FINALIZER, admit_deletion, admit_write, awaits_final_backup, check_restorable,
     is_complete, require_live, restore,

@@ -12,7 +12,7 @@ use dujiang_store::{Txn, resources};
 use dujiang_types::ObjectMeta;
 use dujiang_types::validation::join;
 
-use super::graph::{DependencyGraph, defined_scope};
+use super::graph::{DependencyGraph, defined_scope, has_member_volumes};
 use super::tombstones;
 use crate::Cluster;
 use crate::error::{ApiError, ApiResult, rejected};
@@ -75,6 +75,7 @@ pub fn admit_deletion(
     // The garbage collector also revokes the roles in a scope.
     let is_retained = !impact.parts.is_empty()
         || !impact.retained.is_empty()
+        || has_member_volumes(document)
         || defined_scope(document).is_some();
     if is_retained {
         metadata.finalizers.insert(RETENTION_FINALIZER.to_owned());

@@ -16,7 +16,7 @@ use dujiang_types::Code;
 use dujiang_types::scope::ScopeLevel;
 use uuid::Uuid;
 
-use super::graph::{DependencyGraph, defined_scope};
+use super::graph::{DependencyGraph, defined_scope, has_member_volumes};
 use crate::Cluster;
 use crate::error::{ApiError, ApiResult};
 
@@ -51,7 +51,7 @@ pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> Ap
     {
         // Its files are named after the UID, so they are erased while the name becomes free.
         DurableCacheSpec::key(&cache.spec.application_uid)
-    } else if document.kind == ApplicationSpec::KIND && !document.spec["members"].is_null() {
+    } else if has_member_volumes(document) {
         member_set::volumes_dir(&document.metadata.uid)
     } else {
         return Ok(());

@@ -31,7 +31,7 @@ pub(super) async fn suspend(
 }
 
 /// Deletes the suspended application of a failed first rollout. The application stays if anything depends on it, such
-/// as a database or a secret.
+/// as a database, a secret or the volume of a member.
 pub(super) async fn remove(
     ctx: &Context,
     release: &str,
@@ -48,6 +48,10 @@ pub(super) async fn remove(
             Code::UnitUnavailable,
             format!("the instances of {name} are stopping"),
         ));
+    }
+
+    if application.spec.members.is_some() {
+        return Ok(());
     }
 
     match admission::delete(&ctx.cluster, ApplicationSpec::PLURAL, name).await {
