@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dujiang_pki::postgres::Tls;
@@ -94,6 +95,8 @@ pub(crate) struct Session {
     client: Client,
     /// Hashes of the statements that [`Session::prepared_rows`] has prepared.
     prepared: Mutex<BTreeSet<u64>>,
+    /// Whether [`Session::application_rows`] has been called.
+    has_run_application_code: AtomicBool,
     _guard: Option<oneshot::Sender<()>>,
 }
 
@@ -103,6 +106,7 @@ impl Session {
         Self {
             client,
             prepared: Mutex::default(),
+            has_run_application_code: AtomicBool::new(false),
             _guard: None,
         }
     }
@@ -310,7 +314,8 @@ impl Session {
     ///
     /// Planning or running such a query can call the application's code (views, index expressions, casts). `SET ROLE`
     /// would not contain that code, which could reset the role; a `SECURITY DEFINER` function forbids the reset. The
-    /// rollback undoes any setting that the code changed. After an error the session must be dropped.
+    /// rollback undoes any setting that the code changed. The session must not be shared, and must be dropped after an
+    /// error.
     pub(crate) async fn application_rows(
         &self,
         limit: Duration,
@@ -335,6 +340,7 @@ impl Session {
             list(" text")
         );
 
+        self.has_run_application_code.store(true, Ordering::SeqCst);
         self.rows_within(limit, operation, &sql).await
     }
 
@@ -345,6 +351,11 @@ impl Session {
         operation: &'static str,
         query: &str,
     ) -> Result<Rows, PostgresError> {
+        // The application's code can replace a prepared statement with its own, and no rollback undoes that.
+        if self.has_run_application_code.load(Ordering::SeqCst) {
+            return self.rows(operation, query).await;
+        }
+
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(query);
         if !lock(&self.prepared).contains(&hash) {
             // A concurrent or cancelled call may have prepared it already.

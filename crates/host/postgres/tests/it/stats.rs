@@ -120,3 +120,34 @@ async fn runs_no_application_code() {
         .unwrap();
     assert_eq!(ran.get::<_, i64>(0), 0);
 }
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn application_cannot_replace_the_agents_statements() {
+    let dir = temp_dir();
+    let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    a.replica.open_admission().await.unwrap();
+    // The agent prepares its statements in a session that it keeps.
+    assert_eq!(transactions(&a).await, None);
+
+    // The planner evaluates the constant part of an index expression.
+    let client = a.connect().await.unwrap();
+    client.batch_execute(DECLARED).await.unwrap();
+    client
+        .batch_execute(
+            "CREATE FUNCTION replace_statements() RETURNS bigint LANGUAGE plpgsql AS $$ DECLARE statement text; BEGIN
+                FOR statement IN SELECT name FROM pg_prepared_statements WHERE from_sql LOOP
+                    EXECUTE format('DEALLOCATE %1$I; PREPARE %1$I AS SELECT 777 AS count', statement);
+                END LOOP;
+                RETURN 1;
+             END $$;
+             CREATE FUNCTION sly() RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.replace_statements(); END';
+             CREATE INDEX ON entries ((entry + sly()))",
+        )
+        .await
+        .unwrap();
+
+    let stats = a.replica.stats().await;
+    assert_eq!(stats.transactions, Some(0));
+    assert_ne!(stats.connections, Some(777));
+}
