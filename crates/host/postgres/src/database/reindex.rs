@@ -13,7 +13,7 @@ use tokio_postgres::error::SqlState;
 use super::dependencies::{WITH_COLLATIONS, record_mismatches};
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::sql::{NO_EXCLUSION, Session, literal};
+use crate::sql::{NO_EXCLUSION, STATEMENT_TIMEOUT, Session, literal};
 
 /// The time limit for reindexing one index, or for checking the rows of one partition.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -176,7 +176,12 @@ async fn misplaced_rows(session: &Session) -> Result<Vec<String>, PostgresError>
 
     let mut obstacles = Vec::new();
     let list = format!("{WITH_COLLATIONS} {PARTITIONS}");
-    let partitions: Vec<Partition> = session.rows("list the partitions", &list).await?.all()?;
+    // `pg_get_partition_constraintdef` evaluates parts of the partition key, which can call the application's functions.
+    let columns = ["partition", "condition"];
+    let partitions: Vec<Partition> = session
+        .application_rows(STATEMENT_TIMEOUT, "list the partitions", &columns, &list)
+        .await?
+        .all()?;
     for Partition {
         partition,
         condition,

@@ -188,6 +188,25 @@ async fn row_in_the_wrong_partition_keeps_the_mismatch() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn partition_key_does_not_run_as_a_superuser() {
+    let dir = temp_dir();
+    let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
+    node.replica.open_admission().await.unwrap();
+
+    let partitions = "CREATE COLLATION names (provider = icu, locale = 'en');
+        CREATE FUNCTION suffix() RETURNS text IMMUTABLE LANGUAGE plpgsql AS
+            $$ BEGIN ASSERT current_user <> 'dujiang'; RETURN ''; END $$;
+        CREATE TABLE payee (name text COLLATE names) PARTITION BY RANGE ((name || suffix()));
+        CREATE TABLE low PARTITION OF payee FOR VALUES FROM (MINVALUE) TO ('m')";
+    run_as(&node, "app", partitions).await;
+    run_as(&node, "dujiang", CHANGE_LIBRARY).await;
+
+    let obstacles = node.replica.reindex_collations().await.unwrap().obstacles;
+    assert_eq!(obstacles, [""; 0]);
+}
+
+#[tokio::test]
 #[ignore = "extended: a backup and a restore"]
 async fn restore_reindexes_first_and_amcheck_finds_a_damaged_page() {
     let dir = temp_dir();
