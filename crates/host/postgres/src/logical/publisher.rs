@@ -23,6 +23,13 @@ const RECORD_PARTITION_FILES: &str = "DO $$ BEGIN EXECUTE format('COMMENT ON PUB
 /// The SQL clause that selects all logical replication slots. All of them belong to the platform, because no
 /// application may create one.
 const LOGICAL_SLOTS: &str = "FROM pg_replication_slots WHERE slot_type = 'logical'";
+/// SQL that reserves for superusers the functions that load an output plugin from any path of the host.
+///
+/// The replication role plans the copy of a partitioned table, and so runs the application's functions in the table's
+/// expressions. A subscriber does not need these functions, because it creates slots through the replication protocol.
+const RESERVE_PLUGINS: &str = "DO $$ BEGIN EXECUTE (
+    SELECT format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', string_agg(oid::regprocedure::text, ', ')) FROM pg_proc
+    WHERE pronamespace = 'pg_catalog'::regnamespace AND proname ~ '^pg_(create|copy)_logical_replication_slot$'); END $$";
 
 /// Disconnects the subscriber, and releases the WAL that is retained for it.
 pub(crate) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
@@ -142,6 +149,9 @@ impl LogicalReplication<'_> {
     /// Forbids schema changes and publishes every table, in place of any earlier publication and its slots.
     pub async fn publish(self) -> Result<(), PostgresError> {
         let session = self.replica.new_session().await?;
+        session
+            .rows("reserve the output plugins", RESERVE_PLUGINS)
+            .await?;
         Box::pin(publish(&session)).await?;
         feeds::publish(&session, NAME).await?;
         drop_slots(&session).await

@@ -376,3 +376,24 @@ async fn changed_copy_and_stopped_replication_are_reported() {
         .unwrap();
     assert_eq!(report.subscription, Some(ReplicationState::Failed));
 }
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn role_that_copies_tables_cannot_load_a_library() {
+    let dir = temp_dir();
+    let (source, _lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    LogicalReplication::new(&source.replica)
+        .publish()
+        .await
+        .unwrap();
+
+    let admin = source.connect_as("dujiang").await.unwrap();
+    run(&admin, &["SET ROLE dujiang_replication"]).await;
+    for sql in [
+        "SELECT pg_create_logical_replication_slot('s', 'missing')",
+        "SELECT pg_copy_logical_replication_slot('s', 't', false, 'missing')",
+    ] {
+        let denied = Err(SqlState::INSUFFICIENT_PRIVILEGE);
+        assert_eq!(sqlstate(&admin, sql).await, denied, "{sql}");
+    }
+}
