@@ -512,6 +512,14 @@ impl Testbed {
             self.on_host("ovn-nbctl --bare --columns=port_security list Logical_Switch_Port");
         assert!(pinned.lines().any(|line| line == own), "{own}: {pinned}");
 
+        // The drop rules cover the time after a start, so they must name the port as Incus does.
+        let port = self.on_host(&format!(
+            r#"ovn-nbctl --bare --columns=name find Logical_Switch_Port 'addresses="{own}"'"#
+        ));
+        let rule = format!(r#"inport == "{}" && eth.src != "#, port.trim());
+        let rules = self.on_host("ovn-nbctl --bare --columns=match list ACL");
+        assert!(rules.contains(&rule), "{rule}: {rules}");
+
         let allowed = (Stray::Reset, SERVICES[0].1);
         assert!(self.delivers_stray_packet(WEB, RIGHT, allowed, 15).await);
 

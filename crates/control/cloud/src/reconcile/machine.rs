@@ -268,6 +268,7 @@ async fn converge_power(
         if should_run {
             fencing::require_current_record(machine, &instance)?;
             fencing::require_no_forgotten_copy(ctx, machine).await?;
+            Box::pin(nic::pin_addresses(ctx, incus, machine, &instance)).await?;
         }
         set_power(incus, &path, should_run).await?;
 
@@ -277,7 +278,7 @@ async fn converge_power(
 
     fencing::confirm_stop(incus, machine, &instance, status).await?;
     if should_run {
-        Box::pin(nic::pin_addresses(incus, &instance)).await?;
+        Box::pin(nic::pin_addresses(ctx, incus, machine, &instance)).await?;
     }
     power_progress(should_run, &instance)
 }

@@ -5,7 +5,7 @@
 
 use dujiang_iaas::acl::DHCP_PORT;
 use ipnet::Ipv4Net;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::incus::Incus;
 use crate::ovn::{Database, Error, by_name, map, only_row};
@@ -70,6 +70,18 @@ pub(super) async fn apply(
     let ports = json!(["set", [internal_port, external_port]]);
 
     let rules = rules(&prefix, subnet, external);
+    apply_group(&mut database, name, &ports, PRIORITY, &rules).await
+}
+
+/// Creates or repairs the OVN port group `name`, with one drop rule for each direction and match expression in `rules`.
+/// The rules apply to the whole switch of each of the `ports`.
+pub(super) async fn apply_group(
+    database: &mut Database,
+    name: &str,
+    ports: &Value,
+    priority: u16,
+    rules: &[(&str, String)],
+) -> Result<(), Error> {
     let labels = map([("dujiang_rules", json!(rules).to_string())]);
     let query = json!({"op": "select", "table": "Port_Group",
         "where": [["name", "==", name], ["ports", "==", ports], ["external_ids", "==", labels]]});
@@ -82,7 +94,7 @@ pub(super) async fn apply(
     let mut acls = Vec::new();
     for (direction, expression) in rules {
         let id = format!("acl{}", acls.len());
-        let row = json!({"action": "drop", "priority": PRIORITY, "direction": direction, "match": expression});
+        let row = json!({"action": "drop", "priority": priority, "direction": direction, "match": expression});
         operations.push(json!({"op": "insert", "table": "ACL", "uuid-name": id, "row": row}));
         acls.push(json!(["named-uuid", id]));
     }
@@ -93,8 +105,8 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Deletes the OVN port group `name`, which holds a network's rules for dropping packets. Call this only after the
-/// network has been deleted.
+/// Deletes the OVN port group `name`, which holds the drop rules of a network or a machine. Call this only after the
+/// network or the machine has been deleted.
 pub(super) async fn delete(incus: &Incus, name: &str) -> Result<(), Error> {
     let mut database = Database::northbound(incus).await?;
     database
