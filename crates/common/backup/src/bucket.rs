@@ -212,6 +212,28 @@ impl Bucket {
         self.send(request).await.map(drop)
     }
 
+    /// Locks the oldest version of an object, with S3's `PutObjectRetention`.
+    pub(crate) async fn lock(&self, key: &str, until: Timestamp) -> Result<(), Error> {
+        let oldest = self.versions(key).await?.pop();
+        let oldest = oldest.ok_or_else(|| Error::Missing(key.to_owned()))?;
+
+        let body = format!(
+            r#"<Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>COMPLIANCE</Mode><RetainUntilDate>{until:.0}</RetainUntilDate></Retention>"#
+        );
+        let checksum = BASE64.encode(digest(&SHA256, body.as_bytes()).as_ref());
+        let mut headers = HeaderMap::new();
+        headers.insert("x-amz-checksum-sha256", HeaderValue::from_str(&checksum)?);
+
+        let request = Request {
+            method: Method::PUT,
+            key: Some(key),
+            query: query(&[("retention", ""), ("versionId", oldest.as_str())]),
+            headers,
+            body: body.into_bytes(),
+        };
+        self.send(request).await.map(drop)
+    }
+
     /// Reads the given version of an object, or else the current version. Returns `None` if the key does not exist.
     pub(crate) async fn get(
         &self,

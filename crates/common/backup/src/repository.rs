@@ -138,6 +138,19 @@ impl Repository {
         })
     }
 
+    /// Keeps the version that [`Self::get_original`] reads from being deleted before `until`. A lock can be extended,
+    /// but not shortened. Does nothing unless the bucket has Object Lock.
+    pub fn lock<'a>(&'a self, key: &'a str, until: Timestamp) -> Call<'a, ()> {
+        Box::pin(async move {
+            if let Backend::Bucket(bucket) = self.backend(key).await?
+                && bucket.has_object_lock().await?
+            {
+                bucket.lock(key, until).await?;
+            }
+            Ok(())
+        })
+    }
+
     /// Reads an object; `None` if the repository exists and the object does not.
     pub fn get<'a>(&'a self, key: &'a str) -> Call<'a, Option<Vec<u8>>> {
         Box::pin(async move {

@@ -3,6 +3,8 @@
 //! The objects are `disks/UID/ATTEMPT-NUMBER`. Object 0 describes the instance, and the others are consecutive chunks of
 //! Incus's export. The cipher authenticates each with its name and the record holds their number, so a chunk cannot be
 //! changed, moved or dropped unnoticed. `disks/UID/manifest` is written last.
+//!
+//! Only a complete backup gets an Object Lock, because nobody could delete the locked remains of failed attempts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +15,9 @@ use dujiang_control_core::keys::RepositoryCipher;
 use dujiang_iaas::backups::DiskBackup;
 use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_types::error::chain;
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::future::try_join_all;
+use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
@@ -73,6 +77,15 @@ impl From<Error> for incus::Error {
 
 fn object_name(content: &DiskBackupContent, number: u64) -> String {
     format!("{}-{number:08}", content.attempt)
+}
+
+/// Returns `None` if the object is missing or fails authentication.
+async fn decrypt(
+    cipher: RepositoryCipher,
+    key: String,
+    object: Option<Vec<u8>>,
+) -> Result<Option<Vec<u8>>, JoinError> {
+    spawn_blocking(move || cipher.decrypt(&key, &object?).ok()).await
 }
 
 /// The object that is written last to a disk backup in the repository, and so marks the backup as complete. It holds
@@ -135,6 +148,8 @@ impl BackupObjects {
             chunks: 0,
             key_version: self.cipher.version(),
             damaged_object: None,
+            verified_at: None,
+            locked_until: None,
         };
         self.clone().put(content.clone(), 0, description).await?;
         Ok(content)
@@ -160,12 +175,16 @@ impl BackupObjects {
         number: u64,
     ) -> Result<Vec<u8>, Error> {
         let (key, cipher) = self.locate(&content, number)?;
-        let object = self.archive.repository.get(&key).await?;
-        let object = object.ok_or(Error::Damaged(number))?;
+        let repository = &self.archive.repository;
+        let current = repository.get(&key).await?;
+        if let Some(data) = decrypt(cipher.clone(), key.clone(), current).await? {
+            return Ok(data);
+        }
 
-        spawn_blocking(move || cipher.decrypt(&key, &object))
-            .await?
-            .map_err(|_| Error::Damaged(number))
+        // Object Lock keeps the original if somebody overwrites or hides the object.
+        let original = repository.get_original(&key).await?;
+        let data = decrypt(cipher, key, original).await?;
+        data.ok_or(Error::Damaged(number))
     }
 
     /// Streams an Incus export to the repository in encrypted chunks, and returns `content` with the number of chunks
@@ -253,7 +272,14 @@ impl BackupObjects {
     /// Reads the backup's manifest. Returns `None` for an incomplete backup, because the manifest is written last.
     pub(crate) async fn read_manifest(&self) -> Result<Option<Manifest>, Error> {
         let key = self.manifest_key();
-        let Some(object) = self.archive.repository.get(&key).await? else {
+        let repository = &self.archive.repository;
+        if let Some(object) = repository.get(&key).await?
+            && let Ok(manifest) = self.archive.decode(&key, &object, |_| true)
+        {
+            return Ok(Some(manifest));
+        }
+
+        let Some(object) = repository.get_original(&key).await? else {
             return Ok(None);
         };
 
@@ -275,6 +301,33 @@ impl BackupObjects {
 
         let suspect = content.damaged_object.unwrap_or(0);
         self.clone().get(content.clone(), suspect).await.map(drop)
+    }
+
+    /// Reads back and authenticates every object of the backup.
+    pub(crate) async fn verify(&self, content: &DiskBackupContent) -> Result<(), Error> {
+        self.clone().get(content.clone(), 0).await?;
+
+        let mut chunks = self.clone().read(content.clone());
+        while chunks.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// Keeps all objects of the backup from being deleted before `until`. Returns false if the repository has no Object
+    /// Lock.
+    pub(crate) async fn lock(&self, until: Timestamp) -> Result<bool, Error> {
+        let repository = &self.archive.repository;
+        if !repository.has_object_lock().await? {
+            return Ok(false);
+        }
+
+        let names = repository.list(&self.directory).await?;
+        for batch in names.chunks(PARALLEL_CHUNKS) {
+            let key_of = |name: &String| format!("{}/{name}", self.directory);
+            let keys: Vec<String> = batch.iter().map(key_of).collect();
+            let locks: Vec<_> = keys.iter().map(|key| repository.lock(key, until)).collect();
+            try_join_all(locks).await?;
+        }
+        Ok(true)
     }
 
     /// Deletes everything that the repository holds for this disk backup, including the manifest and the remains of

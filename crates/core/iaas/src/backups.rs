@@ -3,19 +3,25 @@
 use dujiang_api::{ConditionStatus, Object, Resource};
 use dujiang_types::scope::name_of;
 use dujiang_types::{ObjectMeta, Problem};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::Allocation;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec, MachineType,
-    ProvisionStatus, VolumeSpec, set_ready,
+    DiskBackupContent, DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec,
+    MachineType, ProvisionStatus, VolumeSpec, set_ready,
 };
 use crate::lineage;
 use crate::rejection::{invalid, rejected};
 
 /// The characters of a disk's name that fit into the id of a scheduled backup.
 const NAME_PREFIX_MAX: usize = 28;
+/// How often a backup is read back completely.
+const VERIFICATION_INTERVAL: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// The length of the Object Lock on a backup that no schedule ends. The lock is renewed when half of it is left.
+const LOCK_PERIOD: SignedDuration = SignedDuration::from_hours(14 * 24);
+/// A scheduled backup's lock is renewed this long before its end, so that two hourly checks can renew it.
+const LOCK_MARGIN: SignedDuration = SignedDuration::from_hours(2);
 
 /// A `DiskBackup` resource: a copy of a machine's root disk or of a volume in the backup repository.
 pub type DiskBackup = Object<DiskBackupSpec>;
@@ -191,6 +197,35 @@ pub fn is_obsolete(inventory: &Inventory, backup: &DiskBackup) -> bool {
     });
     disk.schedule
         .is_some_and(|schedule| successors.count() >= usize::from(schedule.retention))
+}
+
+/// Whether a backup must be read back completely now.
+pub fn needs_verification(content: &DiskBackupContent, now: Timestamp) -> bool {
+    content
+        .verified_at
+        .is_none_or(|at| now.duration_since(at) >= VERIFICATION_INTERVAL)
+}
+
+/// The time until which a complete backup must now be locked; `None` if its lock lasts long enough, or if the backup is
+/// deleted. A lock cannot be shortened, so the lock of a scheduled backup ends soon after the backup becomes obsolete.
+pub fn next_lock(inventory: &Inventory, backup: &DiskBackup, now: Timestamp) -> Option<Timestamp> {
+    if backup.metadata.deleted_at.is_some() || is_obsolete(inventory, backup) {
+        return None;
+    }
+
+    let schedule = Disk::source_of(inventory, backup)
+        .and_then(|disk| disk.schedule)
+        .filter(|_| backup.status.is_scheduled());
+    let (period, margin) = schedule.map_or((LOCK_PERIOD, LOCK_PERIOD / 2), |schedule| {
+        let kept = schedule.interval() * i32::from(schedule.retention);
+        (kept + LOCK_MARGIN * 2, LOCK_MARGIN)
+    });
+
+    let content = backup.status.content.as_ref();
+    let locked_until = content.and_then(|content| content.locked_until);
+    locked_until
+        .is_none_or(|until| until <= now + margin)
+        .then(|| now + period)
 }
 
 /// Whether a machine or volume is still waiting to be created from this backup, so that the backup must be kept.

@@ -1,4 +1,4 @@
-//! Schedules, takes, checks and purges the backups of machines and volumes.
+//! Schedules, takes, verifies, locks and purges the backups of machines and volumes.
 
 use std::time::Duration;
 
@@ -54,6 +54,13 @@ async fn converge(
     let has_ended =
         ctx.is_purgeable(&backup.metadata, status) || backups::is_obsolete(&ctx.inventory, backup);
     if has_ended && !backups::is_in_use(&ctx.inventory, backup) {
+        let content = status.content.as_ref();
+        if let Some(until) = content.and_then(|content| content.locked_until)
+            && until > ctx.cluster.now()
+        {
+            return Ok(Progress::Locked(until));
+        }
+
         if !matches!(repository_of(&ctx.cluster), Ok(None)) {
             objects?.delete().await?;
         }
@@ -68,8 +75,12 @@ async fn converge(
         *status = manifest.backup.status;
     }
 
+    if status.content.is_none() {
+        *status = Box::pin(create(ctx, backup, &objects.clone()?)).await?;
+    }
+
     if let Some(content) = &mut status.content {
-        match async { objects?.check(content).await }.await {
+        match async { Box::pin(maintain(ctx, backup, &objects?, content)).await }.await {
             Ok(()) => content.damaged_object = None,
             Err(error @ backup_objects::Error::Damaged(number)) => {
                 content.damaged_object.get_or_insert(number);
@@ -77,14 +88,48 @@ async fn converge(
             }
             Err(error) => return Err(Error::Unknown(error.to_string())),
         }
-        return Ok(Progress::Ready(ProvisionState::Available));
+    }
+    Ok(Progress::Ready(ProvisionState::Available))
+}
+
+/// Checks a complete backup, renews its Object Lock, and reads the backup back when that is due.
+async fn maintain(
+    ctx: &Context,
+    backup: &DiskBackup,
+    objects: &BackupObjects,
+    content: &mut DiskBackupContent,
+) -> Result<(), backup_objects::Error> {
+    objects.check(content).await?;
+
+    let now = ctx.cluster.now();
+    if let Some(until) = backups::next_lock(&ctx.inventory, backup, now)
+        && objects.lock(until).await?
+    {
+        content.locked_until = Some(until);
     }
 
+    if backups::needs_verification(content, now) {
+        objects.verify(content).await?;
+        content.verified_at = Some(now);
+    }
+    Ok(())
+}
+
+/// Takes a backup, reads it back, and writes its manifest. Returns the status of the complete backup.
+async fn create(
+    ctx: &Context,
+    backup: &DiskBackup,
+    objects: &BackupObjects,
+) -> incus::Result<ProvisionStatus> {
     let disk = Disk::source_of(&ctx.inventory, backup)
         .ok_or_else(|| Error::failed("its source does not exist any more; delete the backup"))?;
     let started_at = ctx.cluster.now();
-    let objects = objects?;
-    let content = Box::pin(take(ctx, backup, disk, &objects)).await?;
+    let mut content = Box::pin(take(ctx, backup, disk, objects)).await?;
+    if let Err(error) = objects.verify(&content).await {
+        objects.delete().await?;
+        return Err(error.into());
+    }
+    content.verified_at = Some(ctx.cluster.now());
 
     let mut complete = backup.clone();
     complete.status.provisioned = Some(Allocation::storage(content.bytes.div_ceil(1 << 30)));
@@ -95,9 +140,7 @@ async fn converge(
         backup: complete,
     };
     objects.write_manifest(&manifest).await?;
-
-    *status = manifest.backup.status;
-    Ok(Progress::Ready(ProvisionState::Available))
+    Ok(manifest.backup.status)
 }
 
 /// Exports a disk from Incus and streams the export to the repository. The export is always deleted from the host

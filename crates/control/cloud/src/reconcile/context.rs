@@ -9,6 +9,7 @@ use dujiang_iaas::kinds::{PoolSpec, ProvisionState, ProvisionStatus, set_ready};
 use dujiang_iaas::{Allocation, Inventory};
 use dujiang_store::Txn;
 use dujiang_types::{Code, ObjectMeta};
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::incus::{self, Error, Incus};
@@ -36,6 +37,8 @@ pub(super) enum Progress {
     Waiting(ProvisionState, String),
     /// The machine counts as stopped, because an operator has confirmed that its host is powered off.
     Fenced,
+    /// The backup has ended, but Object Lock keeps its objects until this time.
+    Locked(Timestamp),
     /// The deleted resource's object no longer exists in Incus, so its record can be removed from the control store.
     Purged,
 }
@@ -163,6 +166,12 @@ impl Context {
         let purge_at = self.inventory.purge_at(&object.metadata);
         let (state, ready, reason, outcome) = match (result, purge_at) {
             (Ok(Progress::Purged), _) => return self.remove(object).await,
+            (Ok(Progress::Locked(until)), _) => (
+                ProvisionState::Deleted,
+                ConditionStatus::False,
+                format!("Object Lock keeps the backup until {until:.0}"),
+                Outcome::Settled,
+            ),
             (Ok(Progress::Ready(_) | Progress::Fenced), Some(at)) => (
                 ProvisionState::Deleted,
                 ConditionStatus::False,

@@ -140,6 +140,14 @@ pub struct DiskBackupContent {
     /// The number of an object that was found to be missing or damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_object: Option<u64>,
+    /// When the whole backup was last read back and authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub verified_at: Option<Timestamp>,
+    /// The time until which S3 Object Lock keeps the backup from being deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub locked_until: Option<Timestamp>,
 }
 
 /// Replaces all of a resource's conditions by one `Ready` condition with this status and reason. The condition's

@@ -1,6 +1,6 @@
 //! Schedules and retention of disk backups, and the rule that only one copy of a machine runs.
 
-use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete};
+use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete, needs_verification, next_lock};
 use dujiang_iaas::retention::undelete;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -79,6 +79,49 @@ fn only_usable_backups_replace_older_ones() {
     cloud.put("Machine", WEB, machine("small"));
     assert_eq!(web(&cloud).backed_up_at(&cloud.inventory), None);
     assert!(has_expired(&cloud, &paths[1]) && !has_expired(&cloud, MONDAY));
+}
+
+#[test]
+fn backup_stays_locked_while_it_is_kept() {
+    let mut cloud = with_backup();
+    let lock = |cloud: &Cloud, path: &str| {
+        let backup = &cloud.inventory.disk_backups[&id(path)];
+        let until = next_lock(&cloud.inventory, backup, cloud.now);
+        until.map(|until| until.duration_since(cloud.now).as_hours())
+    };
+    let backup = web(&cloud).scheduled_backup("u".to_owned(), cloud.now);
+    let scheduled = backup.path();
+    cloud.store(backup.to_document());
+    complete(&mut cloud, &scheduled);
+
+    for (path, period, margin) in [(MONDAY, 14 * 24, 7 * 24), (scheduled.as_str(), 6, 2)] {
+        assert_eq!(lock(&cloud, path), Some(period));
+        for (left, expected) in [(margin + 1, None), (margin, Some(period))] {
+            let until = cloud.now + SignedDuration::from_hours(left);
+            cloud.edit("DiskBackup", path, |backup| {
+                backup.status["content"]["locked_until"] = json!(until);
+            });
+            assert_eq!(lock(&cloud, path), expected);
+        }
+    }
+
+    cloud.purge("Machine", WEB);
+    assert_eq!(lock(&cloud, &scheduled), None);
+    assert!(lock(&cloud, MONDAY).is_some());
+}
+
+#[test]
+fn backup_is_read_back_at_first_and_then_weekly() {
+    let cloud = with_backup();
+    let backup = &cloud.inventory.disk_backups[&id(MONDAY)];
+    let mut content = backup.status.content.clone().unwrap();
+    assert!(needs_verification(&content, cloud.now));
+
+    content.verified_at = Some(cloud.now);
+    for (days, is_due) in [(6, false), (7, true)] {
+        let now = cloud.now + SignedDuration::from_hours(days * 24);
+        assert_eq!(needs_verification(&content, now), is_due);
+    }
 }
 
 #[test]

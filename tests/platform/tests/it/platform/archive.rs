@@ -125,6 +125,14 @@ async fn conforms_and_locks(engine: &str) {
             .unwrap();
         let deletion = repository.delete("kept/a").await;
         assert_eq!(deletion.is_err_and(|error| error.is_forbidden()), is_locked);
+
+        repository.put("later/a", vec![1], None).await.unwrap();
+        for hours in [1, 2] {
+            let until = Timestamp::now() + SignedDuration::from_hours(hours);
+            repository.lock("later/a", until).await.unwrap();
+        }
+        let deletion = repository.delete("later/a").await;
+        assert_eq!(deletion.is_err_and(|error| error.is_forbidden()), is_locked);
     }
 
     // The bucket's administrator overwrites the object, and then hides it.
