@@ -7,6 +7,9 @@ spec:
   zone: dev-test
   data_center: chengdu-1
   address_range: 10.201.1.0/24
+  # Required. Dujiang encrypts neither the machines' disks nor their traffic, so declare what protects each: `encrypted` if you
+  # encrypt below Incus and OVN, or `physical` if you rely on the control of physical access.
+  # protection: { disks: physical, underlay: physical }
 # Each server's host name and address. The first three servers also run OVN's databases, so add further servers at the end.
 servers:
   cloud-1: 10.1.0.21

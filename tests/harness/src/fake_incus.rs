@@ -79,7 +79,8 @@ pub async fn add_pool(server: &TestServer, zone: &str) {
     } else {
         "10.201.2.0/24"
     };
-    let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "incus": incus});
+    let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "incus": incus,
+        "protection": {"disks": "physical", "underlay": "physical"}});
     server.put(&path, &json!({"spec": pool})).await;
     server
         .wait_for(&path, |pool| {

@@ -243,7 +243,7 @@ def check_purge():
 
 def pools():
     """Three further servers become a pool. This kernel may lack Open vSwitch, so the phase sends no packet through OVN."""
-    example = (ROOT / "examples/pools.yaml").read_text()
+    example = (ROOT / "examples/pools.yaml").read_text().replace("# protection:", "protection:")
     Path("pools.yaml").write_text(example.replace("driver: btrfs", "driver: dir").replace("/dev/sdb", "/srv/machines"))
 
     uplink = {"eth1": {"type": "nic", "nictype": "p2p", "name": "eth1"}}

@@ -3,8 +3,9 @@
 use std::sync::LazyLock;
 
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::settings::SettingsSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Document, Kind as _, Registry};
+use dujiang_api::{Document, Kind as _, Object, Registry};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::approval::Requirement;
 use dujiang_control_core::cache::Reader;
@@ -13,6 +14,7 @@ use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use dujiang_types::Code;
+use serde_json::Value;
 use uuid::Uuid;
 
 use crate::inventory::inventory_for;
@@ -59,6 +61,40 @@ fn require_known_addresses(
     }
 }
 
+/// Whether a write creates a pool without a declared protection, or removes the declaration. A pool of an earlier
+/// version has no declaration, and can still be changed.
+fn omits_protection(new: &Value, old: Option<&Value>) -> bool {
+    new["protection"].is_null() && old.is_none_or(|old| !old["protection"].is_null())
+}
+
+/// Rejects a write that would bring a pool without a declared protection into production.
+fn require_protection(reader: &Reader, request: &AdmissionRequest<'_>) -> ApiResult<()> {
+    let Some(new) = &request.new else {
+        return Ok(());
+    };
+    let old = request.old.as_ref().map(|old| &old.spec);
+
+    let undeclared = match request.kind.info.plural.as_str() {
+        PoolSpec::PLURAL if omits_protection(&new.spec, old) && reader.settings().production => {
+            Some(new.name())
+        }
+        SettingsSpec::PLURAL if new.spec["production"] == true && !reader.settings().production => {
+            let mut pools = reader.list::<PoolSpec>();
+            let pool = pools.find(|pool| pool.spec.protection.is_none());
+            pool.map(Object::name)
+        }
+        _ => None,
+    };
+    let Some(name) = undeclared else {
+        return Ok(());
+    };
+
+    let detail = format!(
+        "Dujiang does not encrypt the disks and the traffic of pool {name}; for production, set the pool's `protection.disks` and `protection.underlay` to `encrypted` if you encrypt them, or to `physical` if only physical access control protects them"
+    );
+    Err(ApiError::new(Code::Rejected, detail))
+}
+
 pub(crate) struct CloudAdmission;
 
 impl AdmissionStep for CloudAdmission {
@@ -68,6 +104,8 @@ impl AdmissionStep for CloudAdmission {
         request: &mut AdmissionRequest<'_>,
     ) -> ApiResult<()> {
         let reader = &context.reader;
+        require_protection(reader, request)?;
+
         let is_concerned = match request.kind.info.plural.as_str() {
             UnitSpec::PLURAL => request.old.is_none(),
             ApplicationSpec::PLURAL => may_have_quota(reader, request.new.as_ref()),
@@ -113,5 +151,23 @@ impl AdmissionStep for CloudAdmission {
         }
 
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_pool_of_an_earlier_version_may_lack_its_protection() {
+        let silent = json!({"zone": "internal"});
+        let declared = json!({"protection": {"disks": "encrypted", "underlay": "physical"}});
+
+        assert!(omits_protection(&silent, None));
+        assert!(omits_protection(&silent, Some(&declared)));
+        assert!(!omits_protection(&silent, Some(&silent)));
+        assert!(!omits_protection(&declared, None));
     }
 }

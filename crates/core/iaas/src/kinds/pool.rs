@@ -36,6 +36,29 @@ pub struct PoolSpec {
     /// The number of virtual CPUs that the pool offers for each hardware thread of its hosts.
     #[serde(default = "default_cpu_overcommit")]
     pub cpu_overcommit: u8,
+    /// How the operator protects the pool's disks and traffic, which Dujiang does not encrypt. Required in production.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<PoolProtection>,
+}
+
+/// An operator's declaration of what protects the data in a pool. Dujiang cannot verify the declaration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PoolProtection {
+    /// What protects the devices that hold the machines' disks and volumes.
+    pub disks: PoolSafeguard,
+    /// What protects the network between the pool's servers, and the uplink.
+    pub underlay: PoolSafeguard,
+}
+
+/// What keeps an outsider from reading a pool's disks or traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PoolSafeguard {
+    /// A layer below Incus and OVN encrypts the data.
+    Encrypted,
+    /// The data is not encrypted, and only the control of physical access protects the data.
+    Physical,
 }
 
 fn default_share_percent() -> u8 {

@@ -1,4 +1,5 @@
-//! The decisions about disks: limits that only a scan enforces, and backups that the storage driver `dir` cannot take.
+//! The decisions about disks: limits that only a scan enforces, backups that the storage driver `dir` cannot take, and
+//! pools whose protection nobody has declared.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +13,36 @@ use super::documents::{is_confirmed, of_kind};
 
 /// The label of a machine or volume that confirms that its backups succeed only while the machine is stopped.
 const STOP_FOR_BACKUPS_LABEL: &str = "dujiang/stop-for-backups";
+/// The label of a pool that confirms that encryption or physical access control protects its disks and its traffic.
+const PROTECTED_LABEL: &str = "dujiang/disks-and-underlay-protected";
+
+fn is_production(resources: &[Document]) -> bool {
+    of_kind::<SettingsSpec>(resources).any(|settings| settings.spec["production"] == true)
+}
+
+/// Returns one line for each pool of a production platform whose protection no operator has declared.
+pub(super) fn undeclared_pools(resources: &[Document]) -> Vec<String> {
+    if !is_production(resources) {
+        return Vec::new();
+    }
+
+    of_kind::<PoolSpec>(resources)
+        .filter(|pool| pool.spec["protection"].is_null())
+        .filter(|pool| !is_confirmed(resources, pool, PROTECTED_LABEL))
+        .map(|pool| {
+            format!(
+                "pools/{} has disks and traffic that Dujiang does not encrypt; encrypt its storage devices and its network, \
+                 or control the physical access to them, and then add the label `{PROTECTED_LABEL}: \"true\"`",
+                pool.name()
+            )
+        })
+        .collect()
+}
 
 /// Returns one line for each data center in the `status` of a production platform where only a scan enforces the disk
 /// limit of an instance. The new version does not start such an instance.
 pub(super) fn scanned_limits(resources: &[Document], status: &Value) -> Vec<String> {
-    if !of_kind::<SettingsSpec>(resources).any(|settings| settings.spec["production"] == true) {
+    if !is_production(resources) {
         return Vec::new();
     }
 
@@ -102,6 +128,24 @@ mod tests {
         let open = open(true);
         assert_eq!(open.len(), 1, "{open:?}");
         assert!(open[0].starts_with("datacenters/b ") && open[0].contains("(no loop device)"));
+    }
+
+    #[test]
+    fn names_an_undeclared_pool_only_in_production() {
+        let protection = json!({"disks": "encrypted", "underlay": "physical"});
+        let mut resources = [
+            document("Pool", "silent", json!({})),
+            document("Pool", "declared", json!({"protection": protection})),
+            document("Settings", "province", json!({"production": true})),
+        ];
+        assert!(undeclared_pools(&resources[..2]).is_empty());
+
+        let open = undeclared_pools(&resources);
+        assert_eq!(open.len(), 1, "{open:?}");
+        assert!(open[0].starts_with("pools/silent "));
+
+        confirm(&mut resources[0], PROTECTED_LABEL);
+        assert!(undeclared_pools(&resources).is_empty());
     }
 
     #[test]
