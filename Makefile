@@ -22,7 +22,7 @@ RELEASE = @scripts/portable $(ARCH) scripts/with-progress cargo build --release 
   $(addprefix -p dujiang-,cli launcher bank bank-tools lab logs platform)
 RELEASED = $(TARGET)/$(shell scripts/portable $(ARCH) sh -c 'echo $${CARGO_BUILD_TARGET:+$$CARGO_BUILD_TARGET/}')release
 
-.PHONY: help up down build release release-tools sm-tls package bundle provider test test-crate test-engines verify guide docs pictures reference drill lint clean
+.PHONY: help up down build release release-tools sm-tls package bundle provider test test-crate engines test-engines verify guide docs pictures reference drill lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -90,12 +90,14 @@ test-crate: ## the quick loop while you edit: one crate's tests, compiled increm
 	@test -n "$(CRATE)" || { echo "error: name a crate, as in CRATE=gateway" >&2; exit 2; }
 	CARGO_INCREMENTAL=1 cargo test --locked --package dujiang-$(CRATE) --tests -- $(ARGS)
 
-test-engines: ## short tests that need root or Incus
+engines:
 	@scripts/install-deps test
 	@scripts/install-deps incus
 	@scripts/install-deps kubernetes
 	@scripts/install-deps nginx
 	@scripts/install-deps storage
+
+test-engines: engines ## short tests that need root or Incus
 	@scripts/verify test --tier engines $(ARGS)
 
 # Make reports every failure as status 2. For a status that tells "failed" from "not run", call scripts/verify directly.
