@@ -1,6 +1,7 @@
 //! TLS files and flags for etcd and etcdctl. etcd rereads its certificate, its key and its revocation list for every
 //! handshake.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,8 @@ use crate::spiffe::STORE_COMMON_NAME;
 
 /// The extension of the file next to the bundle that has the revocation list, in DER.
 const REVOCATIONS: &str = "crl";
+/// The extension of the file next to the bundle that names the hosts that may have a connection to the running member.
+const MEMBERS: &str = "members";
 
 /// The paths of the TLS files that etcd or etcdctl needs: a certificate bundle issued by the store CA, and separate
 /// files with the CA certificate and with the revocation list.
@@ -71,6 +74,9 @@ impl EtcdFiles {
             write_secret(&ca, bundle.ca_certificate())?;
         }
         write_revocations(identity, &bundle)?;
+        update_members(identity, |hosts| {
+            hosts.retain(|host| !is_revoked(&bundle, host));
+        })?;
 
         Ok(Self {
             identity: identity.to_owned(),
@@ -85,6 +91,20 @@ impl EtcdFiles {
             write_revocations(identity, &Bundle::read(identity)?)?;
         }
         Ok(())
+    }
+
+    /// Records the hosts of the cluster's current `members`. Returns whether a former member's host has been revoked since
+    /// [`Self::of`] prepared etcd's start. etcd checks a certificate only in the handshake, so only a restart closes the
+    /// connections of that host.
+    pub fn track_members(identity: &Path, members: &BTreeSet<String>) -> Result<bool, Error> {
+        let known = update_members(identity, |hosts| hosts.extend(members.iter().cloned()))?;
+        if known == *members {
+            return Ok(false);
+        }
+
+        let bundle = Bundle::read(identity)?;
+        let mut former = known.difference(members);
+        Ok(former.any(|host| is_revoked(&bundle, host)))
     }
 
     /// The TLS flags of an etcd member. A client needs a certificate of the store CA that is not revoked. A peer needs a certificate with
@@ -123,6 +143,29 @@ impl EtcdFiles {
     }
 }
 
+fn is_revoked(bundle: &Bundle, host: &str) -> bool {
+    let mut revoked = bundle.revoked_holders().hosts.iter();
+    revoked.any(|other| other.as_str() == host)
+}
+
+/// Applies `change` to the names in the file [`MEMBERS`], and returns the result. An unchanged file is not written.
+fn update_members(
+    identity: &Path,
+    change: impl FnOnce(&mut BTreeSet<String>),
+) -> Result<BTreeSet<String>, Error> {
+    let path = identity.with_extension(MEMBERS);
+    let stored = fs::read_to_string(&path).unwrap_or_default();
+    let mut hosts: BTreeSet<String> = stored.lines().map(str::to_owned).collect();
+    change(&mut hosts);
+
+    let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
+    let text = names.join("\n");
+    if text != stored {
+        write_secret(&path, &text)?;
+    }
+    Ok(hosts)
+}
+
 /// Writes the list of the removed hosts in `bundle` next to the file `identity`, unless the list there is current.
 ///
 /// etcd trusts the file, and verifies no signature. A key that is used only here signs the list, so that a member can start
@@ -147,4 +190,42 @@ fn write_revocations(identity: &Path, bundle: &Bundle) -> Result<(), Error> {
     );
     let list = revocation::list_of(&hosts, &[], validity(CA_LIFETIME)).signed_by(&issuer)?;
     files::write_durably(&path, list.der(), files::MODE_SECRET).map_err(Error::file("write", &path))
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_types::keys::RevokedHolders;
+
+    use super::*;
+    use crate::testing::TestCa;
+
+    #[test]
+    fn removal_of_a_member_needs_one_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("store.pem");
+        let ca = TestCa::default();
+        let revoke = |hosts: &[&str]| {
+            let revoked = RevokedHolders {
+                hosts: hosts.iter().map(|host| host.parse().unwrap()).collect(),
+                ..RevokedHolders::default()
+            };
+            let bundle = ca.bundle("dc/a/store").with_revoked_holders(revoked);
+            bundle.write(&file).unwrap();
+        };
+        let must_restart = |members: &[&str]| {
+            let members = members.iter().copied().map(str::to_owned).collect();
+            EtcdFiles::track_members(&file, &members).unwrap()
+        };
+
+        revoke(&["worker"]);
+        assert!(!must_restart(&["a1", "b1", "c1"]), "no member is revoked");
+        assert!(!must_restart(&["a1", "b1"]), "c1 could still reconnect");
+
+        revoke(&["worker", "c1"]);
+        assert!(!must_restart(&["a1", "b1", "c1"]), "c1 still counts");
+        assert!(must_restart(&["a1", "b1"]));
+
+        EtcdFiles::of(&file).unwrap();
+        assert!(!must_restart(&["a1", "b1"]));
+    }
 }

@@ -302,8 +302,8 @@ impl Reconciler {
         (answers, latest)
     }
 
-    /// Stops etcd if it must load other CAs and no other member is restarting. The rest of the reconciliation starts
-    /// etcd again.
+    /// Stops etcd if it must load other CAs or close a removed host's connections, and no other member is restarting. The
+    /// rest of the reconciliation starts etcd again.
     async fn reload_cas(&mut self) -> io::Result<()> {
         if !self.processes.is_etcd_running() {
             return Ok(());
@@ -416,6 +416,8 @@ impl Reconciler {
 
         self.confirmation.observe_quorum(boottime_ms());
         self.enter(Stage::Voter, &members)?;
+        let bundle = self.options.role_identity_file(Role::Store);
+        self.ca_restart.observe(&bundle, &members);
         self.processes.run_control();
         Ok(())
     }
