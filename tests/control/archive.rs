@@ -12,6 +12,7 @@ use dujiang_api::operation::{CordonHost, Operation, OperationSpec, RestoreStore}
 use dujiang_api::status::Restored;
 use dujiang_control_core::archive::{Archive, ArchiveState};
 use dujiang_control_core::operations::controller_operation;
+use dujiang_database::import::ExportDatabase;
 use dujiang_evidence::{EvidenceList, PublicKey, chain};
 use dujiang_failover::restore::{self, RestorePlan};
 use dujiang_harness::browser::{Browser, signed_in};
@@ -21,7 +22,7 @@ use dujiang_harness::tenants::{make_cloud, send};
 use dujiang_iaas::billing::Month;
 use dujiang_pki::SealingKey;
 use dujiang_pki::testing::TestCa;
-use dujiang_store::RedbStore;
+use dujiang_store::{RedbStore, Txn};
 use dujiang_store_backup::StoreBackup;
 use dujiang_types::Code;
 use dujiang_types::keys::KeyName;
@@ -529,4 +530,28 @@ async fn restore_keeps_an_invoice_that_no_pass_has_archived() {
     // The operator repeats the changes since the backup.
     let repeated = server.put(adjustment, &credit).await;
     assert_eq!(repeated["status"]["billed_in"], format!("emei-{month}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn archived_export_of_an_earlier_version_gets_its_record() {
+    let (server, _) = start().await;
+    let now = server.clock.now();
+    let spec = OperationSpec::new(&ExportDatabase {
+        database: "web".parse().unwrap(),
+    });
+    let mut export = controller_operation(spec, "export", &"emei".parse().unwrap(), now);
+    export.status.result = Some(json!({"sha256": "e".repeat(64)}));
+    export.status.fail("failed", "after the dump was sent", now);
+    let export = server.app().save(export).await.unwrap();
+    pass_days(&server, 40).await;
+    assert_eq!(stored(&server, &export.key()).await.0, 0);
+
+    // A platform of version 0.2 lacks this key.
+    let removal = Txn::new().delete("unmasked-exports/complete");
+    server.app().commit(removal).await.unwrap();
+    server.app().events.trigger("earlier-exports", "*");
+    server.settle().await;
+
+    assert_eq!(stored(&server, "unmasked-exports/eeee").await.0, 1);
 }

@@ -11,6 +11,7 @@ mod change_feeds;
 mod conditions;
 mod dependencies;
 pub mod dump_relay;
+mod earlier_exports;
 mod expiry;
 pub mod file_backups;
 mod file_usage;
@@ -96,6 +97,9 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     });
     extensions.controller(Settings::new("file-usage"), |_| {
         file_usage::FileUsageMetrics
+    });
+    extensions.controller(Settings::new("earlier-exports"), |_| {
+        earlier_exports::EarlierExports
     });
     extensions.controller(Settings::new("backup-expiry"), |_| expiry::Expiry);
     extensions.controller(Settings::new("test-restores"), |_| {

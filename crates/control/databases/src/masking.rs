@@ -126,7 +126,7 @@ pub(crate) async fn check_dump(cluster: &Cluster, sha256: &str, to: &Scope) -> A
     let is_recorded =
         cache.is_in_zone(to, DEV_TEST) && cluster.store().get(&export_key(sha256)).await?.is_some();
 
-    // An export of version 0.2 has no record but its operation.
+    // An export of version 0.2 gets its record only after the upgrade of the platform.
     let is_unmasked = is_recorded
         || cache.list::<OperationSpec>().any(|operation| {
             operation.spec.is::<ExportDatabase>()
