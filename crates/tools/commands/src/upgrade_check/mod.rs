@@ -6,7 +6,6 @@
 //!
 //! Each open decision is one line: the resource, what would change, and the choices.
 
-mod bank;
 mod databases;
 mod disks;
 mod documents;
@@ -84,7 +83,6 @@ async fn list(client: &Client) -> Result<Vec<Document>, Failure> {
 async fn examine(client: &Client, resources: &[Document]) -> Result<Vec<String>, Failure> {
     let open = [
         resources::open_decisions(resources),
-        bank::undecided_kyc(resources),
         disks::failing_backups(resources),
         disks::undeclared_pools(resources),
         databases::row_security(client, resources).await?,
