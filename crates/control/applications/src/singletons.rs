@@ -80,11 +80,14 @@ fn host_with_leftovers(cluster: &Cluster, application: &Application) -> Option<H
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use dujiang_api::Kind as _;
     use jiff::Timestamp;
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::rollout::advance;
 
     fn spec(changes: &Value) -> ApplicationSpec {
         let mut spec = json!({"command": "a", "data_centers": [], "instances": 1, "routes": []});
@@ -118,6 +121,7 @@ mod tests {
         ] {
             let status = spec(old).initial_status(Timestamp::UNIX_EPOCH);
             let mut application = Application::new("shop", spec(old), status);
+            application.status = advance(&application, &BTreeMap::new(), Timestamp::UNIX_EPOCH);
             if let Some(revision) = revision {
                 let template = spec(revision).template();
                 application.status.revision_for(&template, 1);
