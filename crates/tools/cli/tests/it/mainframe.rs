@@ -159,7 +159,7 @@ fn copybooks_and_mappings_are_bounded() {
             "more than 256 bytes",
         ),
     ] {
-        fs::write(dir.join("a.cpy"), copybook).unwrap();
+        fs::write(dir.join("a.cpy"), copybook + "\n").unwrap();
         assert_refused(dir, "layout a.cpy", cause);
     }
 
