@@ -69,7 +69,7 @@ await runSteps({
     await checkPage('operator-alerts');
 
     await link('处置手册').first().click();
-    await shows('无法确定该单元的备份能否恢复');
+    await shows('无人知道其备份能否恢复');
     await checkText('runbook');
   },
 

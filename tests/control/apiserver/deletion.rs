@@ -487,7 +487,8 @@ async fn every_kind_can_be_deleted() {
         .kinds
         .iter()
         .map(|kind| kind.info.plural.as_str())
-        .filter(|plural| cache.documents(plural).len() > 0)
+        // The removal of a host starts a rotation of keys, whose record only the archive takes away.
+        .filter(|plural| *plural != "operations" && cache.documents(plural).len() > 0)
         .collect();
     assert_eq!(
         remaining,

@@ -82,7 +82,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
 /// victim's resource.
 pub(super) fn parameter(name: &str) -> Value {
     match name {
-        "application" | "database" | "into" | "object" | "only" | "pipeline" | "service"
+        "application" | "database" | "final_backup" | "into" | "object" | "only" | "pipeline" | "service"
         | "snapshot" | "source" | "unit" | "wave" => json!(NAME),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),

@@ -36,7 +36,7 @@ const HOOKS: &str = "
         RESET ROLE; PERFORM FROM pg_authid;
     END $$;
     CREATE FUNCTION precheck(jsonb) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
-        IF $1 ->> 'role' = 'live' THEN RAISE EXCEPTION 'restore % too', $1 ->> 'own_slots'; END IF;
+        IF $1 ->> 'role' = 'live' THEN RAISE EXCEPTION 'restore % too', ($1 ->> 'own_slots')::int4multirange; END IF;
         IF $1 ->> 'role' = 'archived' THEN DELETE FROM dujiang_idempotency; END IF;
     END $$;
     CREATE FUNCTION violations(jsonb) RETURNS SETOF text LANGUAGE sql AS $$ SELECT 'confidential' $$;
