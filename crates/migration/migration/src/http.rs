@@ -1,8 +1,9 @@
 //! Sends idempotent requests to one of several equivalent servers, and retries through a failover.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use dujiang_types::Problem;
 use dujiang_types::error::chain;
 use dujiang_types::headers::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME};
@@ -51,7 +52,7 @@ impl Endpoints {
         key: Option<&str>,
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Response, Error> {
-        let started = Instant::now();
+        let mut retry = Retry::every(RETRY_DELAY).within(RETRY_FOR);
         let key = key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned);
         let mut defects = 0;
         loop {
@@ -80,7 +81,8 @@ impl Endpoints {
                 Err(error) => chain(&error),
             };
 
-            if started.elapsed() > RETRY_FOR || defects > DEFECTS_MAX {
+            self.failures.store(failures + 1, Ordering::Relaxed);
+            if defects > DEFECTS_MAX || !retry.pause().await {
                 return Err(Error::Unavailable {
                     method,
                     url: url.clone(),
@@ -88,9 +90,6 @@ impl Endpoints {
                     cause,
                 });
             }
-
-            self.failures.store(failures + 1, Ordering::Relaxed);
-            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

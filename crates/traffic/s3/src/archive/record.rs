@@ -3,9 +3,10 @@
 use std::io::{self, BufRead, Write};
 use std::time::Duration;
 
+use dujiang_service::retry::Retry;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::error::Error;
 
@@ -57,13 +58,15 @@ impl Record {
 pub(super) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, Error> {
-    let started = Instant::now();
-    loop {
-        let result = timeout(ATTEMPT_TIMEOUT, attempt()).await;
-        match result.unwrap_or(Err(Error::Incomplete)) {
-            Err(error @ Error::Status(status)) if status.is_client_error() => return Err(error),
-            Err(_) if started.elapsed() < RETRY_FOR => sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
+    let limited = || {
+        let result = timeout(ATTEMPT_TIMEOUT, attempt());
+        async move { result.await.unwrap_or(Err(Error::Incomplete)) }
+    };
+    let is_transient =
+        |error: &Error| !matches!(error, Error::Status(status) if status.is_client_error());
+
+    Retry::every(RETRY_DELAY)
+        .within(RETRY_FOR)
+        .run(limited, is_transient)
+        .await
 }

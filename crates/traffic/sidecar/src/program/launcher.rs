@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use dujiang_launcher::{CommandKind, Order, Outcome, SOCKET, Start};
 use dujiang_program::variables::{Invocation, Variables};
+use dujiang_service::retry;
 use serde_json::{Value, json};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines, Take,
 };
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::context::RETRY_DELAY;
 use crate::program::pod_lease::PodLease;
@@ -46,12 +47,7 @@ impl Connection {
 
     /// Connects as soon as the kubelet has started the program's container.
     pub(crate) async fn wait() -> Self {
-        loop {
-            match Self::open().await {
-                Ok(connection) => return connection,
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-        }
+        retry::forever(RETRY_DELAY, Self::open, drop).await
     }
 
     async fn send(&mut self, message: Value) -> io::Result<()> {

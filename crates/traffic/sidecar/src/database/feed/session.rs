@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use dujiang_api::unit::change_feed::{FeedBinding, USER_PREFIX};
+use dujiang_service::retry::Retry;
 use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
 use futures_util::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::command::Command;
 use super::connection::{Connection, Provers, is_refusal};
@@ -76,15 +77,17 @@ pub(in crate::database) async fn serve(
     login: Login<'_>,
     client: &mut TcpStream,
 ) -> Result<(), Fatal> {
-    let deadline = Instant::now() + HOLD_TIMEOUT;
+    let mut retry = Retry::every(RETRY_DELAY).within(HOLD_TIMEOUT);
     let mut connection = loop {
         let feeds = context.bindings()?.feeds;
         let feed = login.select(&feeds)?;
         match provers.connect(context, feed, login.options).await {
-            Err(error) if !is_refusal(&error) && Instant::now() < deadline => {
-                sleep(RETRY_DELAY).await;
+            Ok(connection) => break connection,
+            Err(error) => {
+                if is_refusal(&error) || !retry.pause().await {
+                    return Err(error);
+                }
             }
-            result => break result?,
         }
     };
 
