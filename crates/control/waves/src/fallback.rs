@@ -225,7 +225,16 @@ impl Workflow for FallbackWorkflow {
                 .set_state(ImportState::Live)
                 .await
                 .map_err(failed),
-            _ => Ok(()),
+            FallbackStep::Start
+            | FallbackStep::Check
+            | FallbackStep::Seal
+            | FallbackStep::Export
+            | FallbackStep::Reconcile
+            | FallbackStep::Archive
+            | FallbackStep::RecordBarrier
+            | FallbackStep::Switch
+            | FallbackStep::Unload
+            | FallbackStep::Release => Ok(()),
         }
     }
 }

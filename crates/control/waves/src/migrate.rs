@@ -202,7 +202,18 @@ impl Workflow for MigrateWorkflow {
                 );
                 legacy.and(target).map_err(failed)
             }
-            _ => Ok(()),
+            MigrateStep::Start
+            | MigrateStep::Verify
+            | MigrateStep::Refresh
+            | MigrateStep::Check
+            | MigrateStep::CatchUp
+            | MigrateStep::FinalDelta
+            | MigrateStep::Reconcile
+            | MigrateStep::Archive
+            | MigrateStep::RecordBarrier
+            | MigrateStep::Switch
+            | MigrateStep::ArchiveSwitch
+            | MigrateStep::Release => Ok(()),
         }
     }
 }

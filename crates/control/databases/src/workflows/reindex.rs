@@ -134,7 +134,11 @@ impl Workflow for ReindexWorkflow {
             (ReindexStep::Close, Some(progress)) => {
                 undo_close(ctx, &params.database, &progress.operation).await
             }
-            _ => Ok(()),
+            (ReindexStep::Close, None)
+            | (
+                ReindexStep::Seal | ReindexStep::Move | ReindexStep::Reindex | ReindexStep::Reopen,
+                _,
+            ) => Ok(()),
         }
     }
 }

@@ -65,8 +65,10 @@ pub(super) async fn catch_up(
         Step::Receivables if !is_last => receivables::catch_up(tx, account, day, catalog).await,
         Step::Dormancy if !is_last => Ok(()),
         // The dormancy step can select an account twice: as inactive, and for its customer's documents.
-        _ => run(tx, (step, day), &bounds_of(account), 2, catalog)
-            .await
-            .map(drop),
+        Step::Loans | Step::Receivables | Step::Dormancy => {
+            run(tx, (step, day), &bounds_of(account), 2, catalog)
+                .await
+                .map(drop)
+        }
     }
 }
