@@ -101,10 +101,10 @@ impl IdempotencyRecords {
     pub fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
         let mut records = Self::default();
         for row in rows {
-            records.keys.push(row.try_get(0)?);
-            records.hashes.push(row.try_get(1)?);
-            records.statuses.push(row.try_get(2)?);
-            records.bodies.push(row.try_get(3)?);
+            records.keys.push(row.try_get("key")?);
+            records.hashes.push(row.try_get("request_hash")?);
+            records.statuses.push(row.try_get("status")?);
+            records.bodies.push(row.try_get("body")?);
         }
 
         Ok(records)
@@ -443,19 +443,19 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
 }
 
 async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attempt, Failure> {
-    let stored_hash: &[u8] = first.try_get(0)?;
+    let stored_hash: &[u8] = first.try_get("request_hash")?;
     if stored_hash != key.hash && stored_hash != ANY_HASH {
         tx.rollback().await?;
         return Err(Failure::Rejected(mismatch(stored_hash)));
     }
 
-    let status = u16::try_from(first.try_get::<_, i32>(1)?)
+    let status = u16::try_from(first.try_get::<_, i32>("status")?)
         .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
     Ok(Attempt::Replay(
         tx,
         StoredResponse {
             status,
-            body: first.try_get(2)?,
+            body: first.try_get("body")?,
         },
     ))
 }

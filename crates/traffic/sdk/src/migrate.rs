@@ -137,7 +137,7 @@ pub(crate) async fn migrate(
 async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>, MigrationError> {
     let mut pending = [SDK, app].concat();
     for row in session.query(BoundStatement::new(APPLIED, &[])).await? {
-        let applied: (&str, i32) = (row.try_get(0)?, row.try_get(1)?);
+        let applied: (&str, i32) = (row.try_get("component")?, row.try_get("version")?);
         if let Some(index) = pending
             .iter()
             .position(|migration| (migration.component, migration.version) == applied)
@@ -147,7 +147,7 @@ async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>,
                 version,
                 sql,
             } = pending.remove(index);
-            if !has_checksum(sql, row.try_get(2)?) {
+            if !has_checksum(sql, row.try_get("checksum")?) {
                 return Err(MigrationError::Edited { component, version });
             }
         }

@@ -34,7 +34,7 @@ pub(super) const ORIGINAL_POSTING: &str = "original-posting";
 /// delay is long because officers close a gap by hand.
 const RETRY_AFTER_S: u32 = 60;
 
-const STATE: &str = "SELECT has_open_gap(), EXISTS (SELECT FROM restores WHERE NOT is_complete)";
+const STATE: &str = "SELECT has_open_gap(), EXISTS (SELECT FROM restores WHERE NOT is_complete) AS has_lost_commits";
 const BOOKED: &str = "
     SELECT posting FROM unnest($1::uuid[], $2::text[], $3::bigint[], $4::text[]) AS sent (posting, account, minor, key)
     WHERE EXISTS (
@@ -101,8 +101,8 @@ impl TransactionBody for ReadState {
     type Output = GapState;
     async fn run(&self, tx: &Transaction) -> Result<GapState, Failure> {
         let row = tx.query_one(STATE, &[]).await?;
-        let is_open: bool = row.try_get(0)?;
-        let has_lost_commits: bool = row.try_get(1)?;
+        let is_open: bool = row.try_get("has_open_gap")?;
+        let has_lost_commits: bool = row.try_get("has_lost_commits")?;
 
         Ok(match (is_open, has_lost_commits) {
             (true, _) => GapState::Open,

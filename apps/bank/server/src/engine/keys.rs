@@ -55,15 +55,15 @@ impl UsedKeys {
             .collect();
         for row in &self.posted {
             let prior = PriorPosting {
-                posting: row.try_get(1)?,
-                kind: PostingKind::parse(row.try_get(2)?)?,
-                account: row.try_get(3)?,
-                to_account: row.try_get(4)?,
-                amount: Money::new(row.try_get(5)?, currency_of(row)?),
-                text: row.try_get(7)?,
+                posting: row.try_get("posting")?,
+                kind: PostingKind::parse(row.try_get("kind")?)?,
+                account: row.try_get("account")?,
+                to_account: row.try_get("to_account")?,
+                amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+                text: row.try_get("text")?,
             };
             used_keys
-                .entry(row.try_get(0)?)
+                .entry(row.try_get("idempotency_key")?)
                 .or_insert(KeyUse::Posted(prior));
         }
 

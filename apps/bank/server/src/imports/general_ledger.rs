@@ -32,7 +32,8 @@ const UPSERT: &str = "
 /// totaled. The caller must have locked the import, so that all of the import's entries up to that highest number are
 /// visible.
 const RANGE: &str = "
-    SELECT totaled_through, (SELECT last_value FROM entry_number), (SELECT min(entry) FROM entry_rows WHERE entry > totaled_through)
+    SELECT totaled_through, (SELECT last_value FROM entry_number) AS last_entry,
+        (SELECT min(entry) FROM entry_rows WHERE entry > totaled_through) AS next_entry
     FROM imports WHERE import_id = $1";
 const ADD_TOTALS: &str = "
     WITH advanced AS (UPDATE imports SET totaled_through = $3 WHERE import_id = $1)
@@ -181,11 +182,11 @@ pub(super) async fn unload(tx: &Transaction, import: &str, counter: &str) -> Res
 /// call.
 pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotals, Failure> {
     let range = tx.query_one(RANGE, &[&import]).await?;
-    let after: i64 = range.try_get(0)?;
-    let last: i64 = range.try_get(1)?;
+    let after: i64 = range.try_get("totaled_through")?;
+    let last: i64 = range.try_get("last_entry")?;
 
     // A page starts at an entry, because a restore can skip billions of numbers.
-    let next: Option<i64> = range.try_get(2)?;
+    let next: Option<i64> = range.try_get("next_entry")?;
     let through = next.map_or(last, |next| last.min(next - 1 + TOTALS_PAGE));
     tx.query(ADD_TOTALS, &[&import, &after, &through]).await?;
     if through < last {

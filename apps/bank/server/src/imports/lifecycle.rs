@@ -49,7 +49,7 @@ const IS_BUSY: &str = "
 /// Counts the stored records of the import `$1` by record type. Before the cutover, ended holds are counted too:
 /// otherwise each ended hold in the extract would hide one surplus open hold in the bank.
 const COUNTS: &str = "
-    SELECT CASE WHEN is_customer_operated(blocks) THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
+    SELECT CASE WHEN is_customer_operated(blocks) THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END AS record_type, count(*)
     FROM accounts WHERE import_id = $1 GROUP BY 1
     UNION ALL SELECT 'number', count(*) FROM legacy_numbers WHERE import_id = $1
     UNION ALL SELECT 'block', count(*) FROM account_blocks JOIN accounts USING (account) WHERE import_id = $1 AND placed_by = 'legacy system'
@@ -298,6 +298,6 @@ pub(crate) async fn counts(
     tx.query(COUNTS, &[&import])
         .await?
         .iter()
-        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .map(|row| Ok((row.try_get("record_type")?, row.try_get("count")?)))
         .collect()
 }

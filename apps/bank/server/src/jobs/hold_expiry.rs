@@ -57,8 +57,8 @@ impl TransactionBody for Expire {
         let mut holds = Vec::with_capacity(due.len());
         let mut accounts = Vec::with_capacity(due.len());
         for row in &due {
-            holds.push(row.try_get::<_, Uuid>(0)?);
-            accounts.push(row.try_get::<_, String>(1)?);
+            holds.push(row.try_get::<_, Uuid>("hold")?);
+            accounts.push(row.try_get::<_, String>("account")?);
         }
 
         tx.query(LOCK_ACCOUNTS, &[&accounts]).await?;

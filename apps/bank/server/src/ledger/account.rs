@@ -64,30 +64,31 @@ fn parse_status(name: &str) -> Result<Lifecycle, Failure> {
 
 impl LockedAccount {
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
-        let currency: &str = row.try_get(1)?;
-        let blocks: i16 = row.try_get(6)?;
+        let currency: &str = row.try_get("currency")?;
+        let blocks: i16 = row.try_get("blocks")?;
 
         // Limits and fees do not apply to bank-managed accounts.
-        let has_conditions = row.try_get::<_, bool>(7)? && blocks & BANK_MANAGED != BANK_MANAGED;
+        let has_conditions =
+            row.try_get::<_, bool>("has_conditions")? && blocks & BANK_MANAGED != BANK_MANAGED;
         Ok(Self {
-            number: parse_account_number(row.try_get(0)?)?,
+            number: parse_account_number(row.try_get("account")?)?,
             currency: currency
                 .parse()
                 .map_err(|_| Failure::internal("an account has an unknown currency"))?,
-            limit_minor: row.try_get(2)?,
-            balance_minor: row.try_get(3)?,
-            held_minor: row.try_get(4)?,
-            status: parse_status(row.try_get(5)?)?,
+            limit_minor: row.try_get("limit_minor")?,
+            balance_minor: row.try_get("balance_minor")?,
+            held_minor: row.try_get("held_minor")?,
+            status: parse_status(row.try_get("state")?)?,
             blocks,
             restrictions: None,
             conditions: has_conditions.then(Box::default),
             owner: Owner {
-                customer: row.try_get(8)?,
-                member: row.try_get(10)?,
+                customer: row.try_get("customer")?,
+                member: row.try_get("member")?,
             },
-            gl_key: account_gl_key(row.try_get(9)?)?,
-            is_fenced: row.try_get(11)?,
-            holder: row.try_get(12)?,
+            gl_key: account_gl_key(row.try_get("location")?)?,
+            is_fenced: row.try_get("is_fenced")?,
+            holder: row.try_get("holder")?,
         })
     }
 

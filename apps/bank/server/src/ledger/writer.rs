@@ -23,7 +23,7 @@ use crate::common::chart::{entry_gl_key, internal_gl_key};
 macro_rules! page {
     ($more:literal) => {
         concat!(
-            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))),
+            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))) AS numbers,
                 stores_entries_inline()",
             $more
         )
@@ -38,7 +38,7 @@ pub(crate) const ALLOCATE_AND_CHECK_KEYS: &str = page!(
     ", EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
         OR (SELECT true FROM archived_keys ORDER BY digest LIMIT 1) IS NOT NULL
             AND EXISTS (SELECT FROM archived_keys WHERE digest = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
-        OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[]))))"
+        OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[])))) AS any_key_used"
 );
 const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))";
 
@@ -187,11 +187,11 @@ impl PostingWriter {
         let row = rows
             .first()
             .ok_or_else(|| Failure::internal("there is no business day"))?;
-        let numbers: Vec<i64> = row.try_get(1)?;
+        let numbers: Vec<i64> = row.try_get("numbers")?;
         Ok(Self {
-            day: row.try_get(0)?,
+            day: row.try_get("booking_day")?,
             numbers: numbers.into_iter(),
-            stores_inline: row.try_get(2)?,
+            stores_inline: row.try_get("stores_entries_inline")?,
         })
     }
 

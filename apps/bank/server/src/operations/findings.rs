@@ -16,7 +16,7 @@ const ADD: &str = "
 const CLOSE: &str =
     "DELETE FROM findings WHERE finding = ANY ($1) AND dismissed_at IS NULL RETURNING finding";
 const LOCK: &str = "
-    SELECT to_jsonb(kind), dismissed_at IS NOT NULL, reference FROM findings WHERE finding = $1 FOR UPDATE";
+    SELECT to_jsonb(kind) AS kind, dismissed_at IS NOT NULL AS is_dismissed, reference FROM findings WHERE finding = $1 FOR UPDATE";
 const DISMISS: &str =
     "UPDATE findings SET dismissed_by = $2, dismissed_at = now() WHERE finding = $1";
 
@@ -59,18 +59,21 @@ pub(crate) async fn lock_for_dismissal(tx: &Transaction, finding: Uuid) -> Resul
         return Ok(false);
     };
 
-    let Json(kind): Json<FindingKind> = row.try_get(0)?;
+    let Json(kind): Json<FindingKind> = row.try_get("kind")?;
     if kind.is_of_verification() {
         let detail = "only a verification closes this discrepancy; correct the ledger or the export, and run `dujiang-bank-tools discrepancies check --records FILE`";
         return Err(Failure::rejected(Code::Rejected, detail));
     }
-    if kind == FindingKind::Incomplete && row.try_get::<_, &str>(2)?.starts_with(UNREAD_LOSS_REPORT)
+    if kind == FindingKind::Incomplete
+        && row
+            .try_get::<_, &str>("reference")?
+            .starts_with(UNREAD_LOSS_REPORT)
     {
         let detail =
             "nobody has read the loss report yet; run `dujiang-bank-tools discrepancies check`";
         return Err(Failure::rejected(Code::Rejected, detail));
     }
-    if row.try_get::<_, bool>(1)? {
+    if row.try_get::<_, bool>("is_dismissed")? {
         let detail = "the discrepancy is already resolved";
         return Err(Failure::rejected(Code::Rejected, detail));
     }

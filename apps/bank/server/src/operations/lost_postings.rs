@@ -24,7 +24,8 @@ use crate::ledger::locking::LockedAccounts;
 const DAYS_AHEAD_MAX: i32 = 31;
 
 const STATE: &str = "
-    SELECT EXISTS (SELECT FROM restores WHERE NOT is_complete), EXISTS (SELECT FROM postings WHERE posting = $1)";
+    SELECT EXISTS (SELECT FROM restores WHERE NOT is_complete) AS has_lost_commits,
+        EXISTS (SELECT FROM postings WHERE posting = $1) AS is_booked";
 
 /// The movements that can be booked again. None of them sends money to another bank or to the legacy system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,8 +103,8 @@ impl LostPosting {
 
     async fn require_missing(&self, tx: &Transaction) -> Result<(), Failure> {
         let row = tx.query_one(STATE, &[&self.posting]).await?;
-        let has_lost_commits: bool = row.try_get(0)?;
-        let is_booked: bool = row.try_get(1)?;
+        let has_lost_commits: bool = row.try_get("has_lost_commits")?;
+        let is_booked: bool = row.try_get("is_booked")?;
         if !has_lost_commits {
             let detail = "this unit has never lost commits, so it has no posting to book again";
             return Err(Failure::rejected(Code::Rejected, detail));

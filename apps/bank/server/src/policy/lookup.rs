@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::principal::{Mode, Owner, Principal, PrincipalType, Resource};
 
 const ACCOUNT: &str = "SELECT customer, member FROM accounts WHERE account = $1";
-const CUSTOMER: &str = "SELECT customer, home_member(customers) FROM customers WHERE customer = $1";
+const CUSTOMER: &str =
+    "SELECT customer, home_member(customers) AS member FROM customers WHERE customer = $1";
 /// Selects the customers who hold a mandate for the accounts `$1` on the open day, as a legal representative,
 /// authorised signatory or guardian. A mandate covers only the accounts at the member that recorded the mandate.
 /// A guardianship ends when the ward comes of age (Civil Code, article 39). For a holder in another unit, see
@@ -51,7 +52,7 @@ pub(crate) async fn denials(
 
     if !foreign.is_empty() {
         for row in tx.query(MANDATES, &[&foreign]).await? {
-            mandates.insert((row.try_get(0)?, row.try_get(1)?));
+            mandates.insert((row.try_get("account")?, row.try_get("holder_customer")?));
         }
     }
 
@@ -144,8 +145,8 @@ async fn owner(tx: &Transaction, resource: Resource<'_>) -> Result<Option<Owner>
     };
     row.map(|row| {
         Ok(Owner {
-            customer: row.try_get(0)?,
-            member: row.try_get(1)?,
+            customer: row.try_get("customer")?,
+            member: row.try_get("member")?,
         })
     })
     .transpose()

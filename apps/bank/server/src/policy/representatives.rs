@@ -41,8 +41,8 @@ pub(crate) async fn require_standing(
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
     let customer = String::deserialize(&message.payload).map_err(|error| internal_error(&error))?;
     let row = tx.query_one(STANDING, &[&customer]).await?;
-    let may_represent: bool = row.try_get(0)?;
-    let has_open_gap: bool = row.try_get(1)?;
+    let may_represent: bool = row.try_get("may_represent")?;
+    let has_open_gap: bool = row.try_get("has_open_gap")?;
 
     if !may_represent {
         return Err(Failure::rejected(

@@ -130,7 +130,7 @@ async fn read(primary: &Primary, ledger: &mut Ledger) -> Result<(), ReadError> {
 
     let mut deleted = BTreeMap::<Uuid, Posting>::new();
     for row in primary.client.query(FILES, &[]).await? {
-        let inherited_through: i64 = row.try_get(3)?;
+        let inherited_through: i64 = row.try_get("inherited_through")?;
 
         for archived in read_file(&files, &row).await? {
             // The files from before a split also have the postings of the other unit.

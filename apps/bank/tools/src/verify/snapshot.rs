@@ -305,7 +305,7 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
         "customers",
         "SELECT customer FROM customers",
         |row| {
-            ledger.customers.insert(row.try_get(0)?);
+            ledger.customers.insert(row.try_get("customer")?);
             Ok(())
         },
     )
@@ -313,28 +313,30 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
 
     let query = "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor, \
                  CASE WHEN import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('discarded', 'returned')) \
-                 THEN legacy_number END FROM accounts";
+                 THEN legacy_number END AS legacy_number FROM accounts";
     for_each_row(primary, "accounts", query, |row| {
         let account = Account {
-            customer: row.try_get(1)?,
-            currency: row.try_get(2)?,
-            limit_minor: row.try_get(3)?,
-            balance_minor: row.try_get(4)?,
-            held_minor: row.try_get(5)?,
-            legacy_number: row.try_get(6)?,
+            customer: row.try_get("customer")?,
+            currency: row.try_get("currency")?,
+            limit_minor: row.try_get("limit_minor")?,
+            balance_minor: row.try_get("balance_minor")?,
+            held_minor: row.try_get("held_minor")?,
+            legacy_number: row.try_get("legacy_number")?,
         };
-        ledger.accounts.insert(row.try_get(0)?, account);
+        ledger.accounts.insert(row.try_get("account")?, account);
 
         Ok(())
     })
     .await?;
 
     let query = "SELECT posting, kind::text, \
-                 CASE WHEN state <> 'sent' THEN state WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END, \
+                 CASE WHEN state <> 'sent' THEN state WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END AS state, \
                  account, to_account, amount_minor, currency::text, \
-                 idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint FROM postings";
+                 idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint AS created_s FROM postings";
     for_each_row(primary, "postings", query, |row| {
-        ledger.postings.insert(row.try_get(0)?, posting(row)?);
+        ledger
+            .postings
+            .insert(row.try_get("posting")?, posting(row)?);
         Ok(())
     })
     .await?;
@@ -342,7 +344,7 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
     let query = "SELECT posting, entry, account, amount_minor, currency::text, balance_after FROM entries \
                  ORDER BY entry";
     for_each_row(primary, "entries", query, |row| {
-        let id = row.try_get(0)?;
+        let id = row.try_get("posting")?;
         let entry = entry(row)?;
         match ledger.postings.get_mut(&id) {
             Some(posting) => posting.attach(entry),
@@ -359,19 +361,19 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
 async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
     let query = "SELECT hold, account, amount_minor, currency::text, state::text, idempotency_key, capture FROM holds";
     for_each_row(primary, "holds", query, |row| {
-        ledger.holds.insert(row.try_get(0)?, hold(row)?);
+        ledger.holds.insert(row.try_get("hold")?, hold(row)?);
         Ok(())
     })
     .await?;
 
-    let query = "SELECT posting, bank_ids, coalesce(transaction_id, ''), uetr FROM payments_in";
+    let query = "SELECT posting, bank_ids, coalesce(transaction_id, '') AS transaction_id, uetr FROM payments_in";
     for_each_row(primary, "payments_in", query, |row| {
         let payment = IncomingPayment {
-            bank_ids: row.try_get(1)?,
-            transaction_id: row.try_get(2)?,
-            uetr: row.try_get(3)?,
+            bank_ids: row.try_get("bank_ids")?,
+            transaction_id: row.try_get("transaction_id")?,
+            uetr: row.try_get("uetr")?,
         };
-        ledger.incoming.insert(row.try_get(0)?, payment);
+        ledger.incoming.insert(row.try_get("posting")?, payment);
         Ok(())
     })
     .await?;
@@ -380,7 +382,9 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
         "recalls",
         "SELECT recall, state::text FROM recalls",
         |row| {
-            ledger.recalls.insert(row.try_get(0)?, row.try_get(1)?);
+            ledger
+                .recalls
+                .insert(row.try_get("recall")?, row.try_get("state")?);
             Ok(())
         },
     )
@@ -388,12 +392,12 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
     for_each_row(
         primary,
         "the outbox",
-        "SELECT id, CASE WHEN is_pending THEN 'pending' ELSE 'done' END FROM outbox.history",
+        "SELECT id, CASE WHEN is_pending THEN 'pending' ELSE 'done' END AS state FROM outbox.history",
         |row| {
             ledger.messages.insert(
-                row.try_get(0)?,
+                row.try_get("id")?,
                 Message {
-                    state: row.try_get(1)?,
+                    state: row.try_get("state")?,
                 },
             );
             Ok(())
@@ -410,14 +414,15 @@ async fn read_discrepancies(primary: &Primary, ledger: &mut Ledger) -> Result<()
         .value("discrepancies", "SELECT open_discrepancies()", &[])
         .await?;
 
-    let query = "SELECT kind, coalesce(amount_minor, 0), coalesce(currency, ''), resolution IS NULL, correction FROM discrepancies";
+    let query = "SELECT kind, coalesce(amount_minor, 0) AS amount_minor, coalesce(currency, '') AS currency, \
+                 resolution IS NULL AS is_open, correction FROM discrepancies";
     for_each_row(primary, "discrepancies", query, |row| {
         ledger.discrepancies.push(Discrepancy {
-            kind: row.try_get(0)?,
-            amount_minor: row.try_get(1)?,
-            currency: row.try_get(2)?,
-            is_open: row.try_get(3)?,
-            correction: row.try_get(4)?,
+            kind: row.try_get("kind")?,
+            amount_minor: row.try_get("amount_minor")?,
+            currency: row.try_get("currency")?,
+            is_open: row.try_get("is_open")?,
+            correction: row.try_get("correction")?,
         });
         Ok(())
     })
@@ -426,38 +431,38 @@ async fn read_discrepancies(primary: &Primary, ledger: &mut Ledger) -> Result<()
 
 fn posting(row: &Row) -> Result<Posting, tokio_postgres::Error> {
     Ok(Posting {
-        kind: row.try_get(1)?,
-        state: row.try_get(2)?,
-        account: row.try_get(3)?,
-        to_account: row.try_get(4)?,
-        amount_minor: row.try_get(5)?,
-        currency: row.try_get(6)?,
-        key: row.try_get(7)?,
-        peer: row.try_get(8)?,
-        reverses: row.try_get(9)?,
-        created_s: row.try_get(10)?,
+        kind: row.try_get("kind")?,
+        state: row.try_get("state")?,
+        account: row.try_get("account")?,
+        to_account: row.try_get("to_account")?,
+        amount_minor: row.try_get("amount_minor")?,
+        currency: row.try_get("currency")?,
+        key: row.try_get("idempotency_key")?,
+        peer: row.try_get("peer_posting")?,
+        reverses: row.try_get("reverses")?,
+        created_s: row.try_get("created_s")?,
         entries: Vec::with_capacity(2),
     })
 }
 
 fn hold(row: &Row) -> Result<Hold, tokio_postgres::Error> {
     Ok(Hold {
-        account: row.try_get(1)?,
-        amount_minor: row.try_get(2)?,
-        currency: row.try_get(3)?,
-        state: row.try_get(4)?,
-        key: client_key(row.try_get(5)?).to_owned(),
-        capture: row.try_get(6)?,
+        account: row.try_get("account")?,
+        amount_minor: row.try_get("amount_minor")?,
+        currency: row.try_get("currency")?,
+        state: row.try_get("state")?,
+        key: client_key(row.try_get("idempotency_key")?).to_owned(),
+        capture: row.try_get("capture")?,
     })
 }
 
 fn entry(row: &Row) -> Result<Entry, tokio_postgres::Error> {
     Ok(Entry {
-        sequence: row.try_get(1)?,
-        account: row.try_get(2)?,
-        amount_minor: row.try_get(3)?,
-        currency: row.try_get(4)?,
-        balance_after: row.try_get(5)?,
+        sequence: row.try_get("entry")?,
+        account: row.try_get("account")?,
+        amount_minor: row.try_get("amount_minor")?,
+        currency: row.try_get("currency")?,
+        balance_after: row.try_get("balance_after")?,
         intended_for: None,
     })
 }

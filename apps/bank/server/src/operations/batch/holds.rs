@@ -26,7 +26,7 @@ const OPEN_MAX: i64 = 1_000;
 pub(super) const HOLD_CONTEXT: &str = "
     SELECT now(), ARRAY(
         SELECT idempotency_key FROM holds WHERE idempotency_key = ANY(ARRAY(SELECT unnest($1::text[])))
-    ), ARRAY(SELECT (SELECT count(*) FROM holds WHERE account = name AND state = 'open') FROM unnest($2::text[]) AS name)";
+    ) AS used_keys, ARRAY(SELECT (SELECT count(*) FROM holds WHERE account = name AND state = 'open') FROM unnest($2::text[]) AS name) AS open_counts";
 const PLACE: &str = "
     INSERT INTO holds (hold, account, amount_minor, currency, text, idempotency_key, expires_at)
     SELECT * FROM unnest($1::uuid[], $2::text[], $3::bigint[], $4::text[], $5::text[], $6::text[], $7::timestamptz[])";
@@ -167,16 +167,16 @@ impl HoldBook {
             return Ok(Self::default());
         };
 
-        let counts: Vec<i64> = context.try_get(2)?;
+        let counts: Vec<i64> = context.try_get("open_counts")?;
         Ok(Self {
-            now: context.try_get(0)?,
+            now: context.try_get("now")?,
             holds: holds
                 .iter()
                 .map(|row| Hold::from_row(row).map(|hold| (hold.hold, hold)))
                 .collect::<Result<_, _>>()?,
             is_complete,
             open: placing.iter().cloned().zip(counts).collect(),
-            used_keys: context.try_get(1)?,
+            used_keys: context.try_get("used_keys")?,
             rows: HoldRows::default(),
         })
     }

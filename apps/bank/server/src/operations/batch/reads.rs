@@ -180,7 +180,9 @@ pub(super) async fn read(
     accounts.read_restrictions(&tx, writer.day()).await?;
     read_conditions(&tx, &mut accounts, &mut writer, parameters.keys.len()).await?;
 
-    let any_key_used = allocated.first().map_or(Ok(false), |row| row.try_get(3))?;
+    let any_key_used = allocated
+        .first()
+        .map_or(Ok(false), |row| row.try_get("any_key_used"))?;
     let keys = if any_key_used {
         UsedKeys::read(&tx, &parameters.keys).await?
     } else {

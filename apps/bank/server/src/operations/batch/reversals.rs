@@ -119,10 +119,10 @@ impl ReversalBook {
         let mut pending = HashMap::new();
         for row in recalls {
             let recall = PendingRecall {
-                recall: row.try_get(1)?,
-                key: row.try_get(2)?,
+                recall: row.try_get("recall")?,
+                key: row.try_get("idempotency_key")?,
             };
-            pending.insert(row.try_get(0)?, recall);
+            pending.insert(row.try_get("posting")?, recall);
         }
 
         Ok(Self {

@@ -53,8 +53,8 @@ impl CreditedTransfers {
         let mut amounts = HashMap::new();
         for row in rows {
             amounts.insert(
-                row.try_get(0)?,
-                Money::new(row.try_get(1)?, currency_of(row)?),
+                row.try_get("peer_posting")?,
+                Money::new(row.try_get("amount_minor")?, currency_of(row)?),
             );
         }
         Ok(Self(amounts))
