@@ -82,8 +82,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
 /// victim's resource.
 pub(super) fn parameter(name: &str) -> Value {
     match name {
-        "application" | "database" | "final_backup" | "into" | "object" | "only" | "pipeline" | "service"
-        | "snapshot" | "source" | "unit" | "wave" => json!(NAME),
+        "application" | "database" | "final_backup" | "into" | "object" | "only" | "pipeline"
+        | "service" | "snapshot" | "source" | "unit" | "wave" => json!(NAME),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
