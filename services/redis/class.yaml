@@ -17,8 +17,8 @@ spec:
       description: The keyspace notifications. "generic" has expirations, evictions and commands such as DEL. The others are "all" and "none"
   single_member: true
   loss:
-    data_center: All keys, if the member's data center is lost. The service is unavailable while that data center is down.
-    region: All keys, if the member is in that region.
+    data_center: All writes since the last backup, if the member's data center is lost. The service is unavailable while that data center is down.
+    region: All writes since the last backup, if the member is in that region.
   members:
     volume_mib: 512
     single_writer: false
@@ -28,6 +28,9 @@ spec:
     scripts:
       status: [python3, -IS, member.py, status]
       configure: [python3, -IS, member.py, configure]
+      backup: [python3, -IS, member.py, backup]
+      verify: [python3, -IS, member.py, verify]
+      restore: [python3, -IS, member.py, restore]
     bindings:
       REDIS_HOST: $(HOST)
       REDIS_PORT: "6379"

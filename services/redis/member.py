@@ -1,14 +1,23 @@
-"""The command and the scripts of the redis class: `member.py start|status|configure`."""
+"""The command and the scripts of the redis class: `member.py start|status|configure|backup|verify|restore`."""
 
+import contextlib
 import json
 import os
+import re
 import shutil
 import socket
+import subprocess
 import sys
+import time
 
 ADDRESS = os.environ["MEMBER_ADDRESS"]
 PORT = 6379
 ACL_FILE = "/tmp/users.acl"
+VOLUME = "/volume"
+# The file that `DEBUG RELOAD` loads. A server that starts reads only its append-only file.
+SNAPSHOT = f"{VOLUME}/dump.rdb"
+# Exists while the append-only file may differ from the server's keys. Applications stay out until a restore succeeds.
+RESTORING = f"{VOLUME}/restoring"
 # Applications have the usual databases 0 to 15, so they do not see the key that `status` writes.
 STATUS_DATABASE = 16
 # The script may write to a full server, which must stay open so that applications can read and delete keys.
@@ -32,6 +41,20 @@ def execute(*commands):
             reply = stream.readline()
             if not reply.startswith("+"):
                 raise CommandError(reply.strip("-\r\n") or "the server closed the connection")
+
+
+def program(name):
+    return shutil.which(f"valkey-{name}") or f"redis-{name}"
+
+
+def client(*arguments, stdout=subprocess.PIPE):
+    """Runs the engine's client as the administrator, and returns its output."""
+    command = [program("cli"), "-e", "-h", ADDRESS, "-p", str(PORT), "--user", "platform", *arguments]
+    env = {**os.environ, "REDISCLI_AUTH": os.environ["CLUSTER_SECRET"]}
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=subprocess.PIPE, env=env, text=True, check=False)
+    if result.returncode:
+        sys.exit(result.stderr.strip() or "the client has failed")
+    return result.stdout
 
 
 def password_rules():
@@ -70,7 +93,8 @@ def start():
         "port": PORT,
         "aclfile": ACL_FILE,
         "databases": STATUS_DATABASE + 1,
-        "dir": "/volume",
+        "dir": VOLUME,
+        "enable-debug-command": "yes",
         "save": "",
         "appendonly": "yes",
         "appendfsync": "always",
@@ -78,12 +102,12 @@ def start():
         "maxmemory": f"{int(os.environ['MEMORY_MIB']) // 2}mb",
         **parameter_options()[0],
     }
-    server = shutil.which("valkey-server") or "redis-server"
+    server = program("server")
     os.execvp(server, [server, *(word for name, value in options.items() for word in (f"--{name}", str(value)))])
 
 
 def status():
-    health = {"ready": True, "has_data": True}
+    health = {"ready": True, "has_data": True, "locked": os.path.exists(RESTORING)}
     try:
         execute(f"SELECT {STATUS_DATABASE}", STATUS_WRITE)
     except CommandError as error:
@@ -100,5 +124,50 @@ def configure():
     execute(*(f'CONFIG SET {option} "{value}"' for option, value in options.items()))
 
 
+def backup():
+    client("--rdb", "-", stdout=None)
+
+
+@contextlib.contextmanager
+def checked_snapshot():
+    """Keeps the backup on standard input as `SNAPSHOT`, once all its keys and its checksum have been read."""
+    try:
+        with open(SNAPSHOT, "wb") as file:
+            shutil.copyfileobj(sys.stdin.buffer, file)
+
+        check = subprocess.run([program("check-rdb"), SNAPSHOT], capture_output=True, text=True, errors="replace", check=False)
+        if check.returncode:
+            sys.exit("the backup is damaged")
+        yield
+        print(*re.findall(r"\d+ keys read", check.stdout))
+    finally:
+        os.remove(SNAPSHOT)
+
+
+def verify():
+    with checked_snapshot():
+        pass
+
+
+def wait_for_rewrite():
+    """Returns whether the last rewrite of the append-only file has succeeded."""
+    while re.search("aof_rewrite_(in_progress|scheduled):1", info := client("INFO", "persistence")):
+        time.sleep(0.1)
+    return "aof_last_bgrewrite_status:ok" in info
+
+
+def restore():
+    with checked_snapshot():
+        with open(RESTORING, "w") as file:
+            os.fsync(file)
+        client("DEBUG", "RELOAD", "NOSAVE")
+
+        wait_for_rewrite()
+        client("BGREWRITEAOF")
+        if not wait_for_rewrite():
+            sys.exit("the restored keys do not fit on the volume; raise volume_mib, and restore again")
+        os.remove(RESTORING)
+
+
 if __name__ == "__main__":
-    {"start": start, "status": status, "configure": configure}[sys.argv[1]]()
+    {script.__name__: script for script in (start, status, configure, backup, verify, restore)}[sys.argv[1]]()
