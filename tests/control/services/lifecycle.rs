@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::member_set::{CLUSTER_SECRET, volumes_dir};
 use dujiang_api::deletion::{FinalBackupSpec, TombstoneSpec};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::service::ServiceSpec;
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
@@ -313,4 +315,86 @@ async fn deleted_service_runs_until_its_final_backup_which_a_successor_restores(
         }
     }
     assert_eq!(read, [&uid, &uid, &own, &uid]);
+}
+
+/// The document of an application with its own members, which have backup scripts.
+fn with_members() -> Value {
+    let mut document = caller(&json!({}));
+    document["spec"]["members"] = json!({"volume_mib": 64, "ports": {"mqtt": {"port": 1883}},
+        "scripts": {"status": ["status"], "backup": ["backup"], "verify": ["verify"], "restore": ["restore"]}});
+    document
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn members_outside_dev_test_have_backups_or_are_disposable() {
+    let platform = Box::pin(Platform::start(PROD)).await;
+    let server = &platform.server;
+    let application = platform.path("applications");
+    let mut document = with_members();
+    document["spec"]["members"]["scripts"] = json!({"status": ["status"]});
+    let mut engine = class("serve");
+    engine["spec"]["members"]["scripts"] = json!({"status": ["status"]});
+    server.put(CLASS, &engine).await;
+
+    for (path, refused) in [
+        (&application, &document),
+        (&application, &caller(&json!({"queue": "example"}))),
+        (
+            &platform.path("services"),
+            &json!({"spec": {"class": "example"}}),
+        ),
+    ] {
+        let refusal = problem(server.try_put(path, refused).await).await;
+        assert!(refusal.detail.contains("members.disposable"), "{refusal}");
+    }
+
+    server.put(&application, &with_members()).await;
+    let refusal = problem(server.try_put(&application, &document).await).await;
+    assert!(refusal.detail.contains("members.disposable"), "{refusal}");
+
+    document["spec"]["members"]["disposable"] = json!(true);
+    server.put(&application, &document).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn own_members_have_scheduled_backups_and_a_final_one_which_a_successor_restores() {
+    let platform = Box::pin(Platform::start(DEV)).await;
+    let Platform { hosts, server, .. } = &platform;
+    let application = platform.path("applications");
+    let status = || platform.application("orders").status;
+    let is_started = |_: &ResourceCache| status().members.is_some_and(|set| set.is_initialized);
+    server.put(&application, &with_members()).await;
+    platform.until("started", &is_started).await;
+
+    server.advance(Duration::from_secs(2_000)).await;
+    platform
+        .until("backed up", &|cache| {
+            let mut operations = cache.list::<OperationSpec>();
+            status().member_backup_list().len() == 1
+                && operations.all(|operation| {
+                    operation.spec.target.name != platform.id()
+                        || operation.status.state.is_finished()
+                })
+        })
+        .await;
+    let scheduled = status().member_backup_list()[0].clone();
+
+    let (code, body) = delete(server, &format!("{application}&cascade=true")).await;
+    assert_eq!(code, 200, "{body}");
+    platform
+        .until("purged", &|cache| {
+            cache.get::<ApplicationSpec>(&platform.id()).is_none()
+        })
+        .await;
+    let cache = server.app().unguarded_snapshot();
+    let record = cache.list::<FinalBackupSpec>().next().unwrap();
+    assert_ne!(record.spec.backup, scheduled);
+
+    server.put(&application, &with_members()).await;
+    platform.until("started", &is_started).await;
+    let params = json!({"service": platform.id(), "backup": record.name()});
+    hosts.run(server, "restore-service", params).await;
+    assert!(status().member_backup_list()[0].replaced_at.is_some());
 }

@@ -168,6 +168,7 @@ def registry():
     script = [PYTHON, "etcd_member.py"]
     members = {
         "volume_mib": 512,
+        "disposable": True,
         "ports": {"client": {"port": 2379}, "peer": {"port": 2380, "peers_only": True}},
         "scripts": {"status": [*script, "status"]},
         "bindings": {"ETCD_URL": "http://$(HOST):2379"},

@@ -186,6 +186,12 @@ fn removal(cluster: &Cluster, graph: &DependencyGraph<'_>, document: &Document) 
         let backups = &service.status.backups;
         final_backups::keep(cluster, &service.to_document(), uid, backups, &mut txn)?;
     }
+    if document.kind == ApplicationSpec::KIND
+        && let Some(application) = graph.resources.get::<ApplicationSpec>(document.id())
+    {
+        let backups = application.status.member_backup_list();
+        final_backups::keep(cluster, document, &document.metadata.uid, backups, &mut txn)?;
+    }
     if document.kind == DurableCacheSpec::KIND
         && let Some(cache) = graph.resources.get::<DurableCacheSpec>(document.id())
     {

@@ -159,7 +159,9 @@ impl Controller for Rollouts {
 
 /// Whether the rollout is complete, and every instance has its current settings.
 fn is_settled(application: &Application, hosts: &BTreeMap<DcId, Vec<HostState>>) -> bool {
-    rollout::is_complete(application) && rollout::outdated_settings(hosts).is_none()
+    application.is_active()
+        && rollout::is_complete(application)
+        && rollout::outdated_settings(hosts).is_none()
 }
 
 /// Returns the status for an application whose database could not be created, for example because of the quota. The

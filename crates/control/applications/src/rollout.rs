@@ -253,6 +253,7 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
         singleton: application.status.singleton.clone(),
         // The members must return to their volumes.
         members: application.status.members.clone(),
+        member_backups: application.status.member_backups.clone(),
         // A durable cache needs its hosts and ports until its final backup.
         placement: if application.runs_cache() {
             application.status.placement.clone()

@@ -67,8 +67,8 @@ impl Controller for FinalBackups {
             return Ok(Action::Done);
         }
 
-        // The backup must include the requests that instances finish while they stop.
-        if has_instances(cluster, id) {
+        // The backup must include the requests that instances finish while they stop. Members stop after their own backup.
+        if application.awaits_member_backup() || has_instances(cluster, id) {
             return Ok(Action::RequeueAfter(POLL_INTERVAL));
         }
 

@@ -80,6 +80,11 @@ fn users(reader: &Reader, name: &str) -> BTreeSet<String> {
     }
 
     if name == DEFAULT_REPOSITORY {
+        for application in reader.list::<ApplicationSpec>() {
+            if application.spec.backs_up_members() || application.status.member_backups.is_some() {
+                add(ApplicationSpec::PLURAL, application.path());
+            }
+        }
         for plural in [
             BucketSpec::PLURAL,
             ReplicatedVolumeSpec::PLURAL,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::application::ApplicationSpec;
-use dujiang_api::application::member_set::RESERVED_SECRET_PREFIX;
+use dujiang_api::application::member_set::{RESERVED_SECRET_PREFIX, lacks_backup};
 use dujiang_api::config::{ConfigSpec, SecretSpec};
 use dujiang_api::datacenter::{DEV_TEST, DataCenterSpec};
 use dujiang_api::service::{ServiceClassSpec, ServiceSpec};
@@ -12,6 +12,7 @@ use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, Admiss
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_types::validation::join;
+use dujiang_types::version::Feature;
 use dujiang_types::{DcId, Scope};
 
 use crate::members::callers;
@@ -31,10 +32,17 @@ impl AdmissionStep for ServiceAdmission {
         let old = request.old.as_ref();
         let is_client = !request.by_controller;
 
+        if let Some(new) = &request.new
+            && new.spec["members"]["disposable"] == true
+        {
+            context.unguarded().check_feature(Feature::MemberBackup)?;
+        }
+
         match (request.kind.info.kind.as_str(), &mut request.new) {
             (ServiceSpec::KIND, Some(new)) => complete(context, new, old),
             (ApplicationSpec::KIND, Some(new)) => {
                 check_uses(context, new, old)?;
+                check_backup(context, new, old)?;
                 check_application(reader, new, old, is_client)
             }
             (ServiceSpec::KIND | ApplicationSpec::KIND, None) => {
@@ -73,6 +81,15 @@ fn complete(
         .get::<ServiceClassSpec>(&service.spec.class)
         .ok_or_else(|| ApiError::not_found(ServiceClassSpec::KIND, &service.spec.class))?;
 
+    if old.is_none() {
+        check_class_backup(
+            context,
+            &service.metadata.scope,
+            &service.spec.class,
+            &class.spec,
+        )?;
+    }
+
     let spec = &mut service.spec;
     spec.complete(old.as_ref().map(|old| &old.spec), &class.spec);
 
@@ -106,6 +123,45 @@ fn complete(
     Ok(())
 }
 
+fn in_dev_test(context: &AdmissionContext<'_>, scope: &Scope) -> bool {
+    let cache = context.unguarded().unguarded_snapshot();
+    cache.is_in_zone(scope, DEV_TEST)
+}
+
+/// Outside the dev/test zone, refuses members without backups, unless the stored members have none either.
+fn check_backup(
+    context: &AdmissionContext<'_>,
+    new: &Document,
+    old: Option<&Document>,
+) -> ApiResult<()> {
+    if !lacks_backup(&new.spec)
+        || old.is_some_and(|old| lacks_backup(&old.spec))
+        || in_dev_test(context, new.scope())
+    {
+        return Ok(());
+    }
+    Err(rejected(format!(
+        "the members of {} would have no backups; add `backup`, `verify` and `restore` to `members.scripts`, or set `members.disposable: true` if their data needs no backup",
+        new.name()
+    )))
+}
+
+/// Outside the dev/test zone, refuses a new service whose class has no backups.
+fn check_class_backup(
+    context: &AdmissionContext<'_>,
+    scope: &Scope,
+    class_name: &str,
+    class: &ServiceClassSpec,
+) -> ApiResult<()> {
+    let members = &class.members;
+    if members.disposable || !members.scripts.backup.is_empty() || in_dev_test(context, scope) {
+        return Ok(());
+    }
+    Err(rejected(format!(
+        "the class {class_name} has no backups; an administrator must install the class with the scripts `backup`, `verify` and `restore`, or with `members.disposable: true` if its data needs no backup"
+    )))
+}
+
 /// The data centers of a new service `name` that names none. Fails with the choices if no default is safe.
 fn default_data_centers(
     context: &AdmissionContext<'_>,
@@ -115,10 +171,7 @@ fn default_data_centers(
     class: &ServiceClassSpec,
 ) -> ApiResult<BTreeSet<DcId>> {
     let all: Vec<_> = context.reader.list::<DataCenterSpec>().collect();
-    let is_dev_test = context
-        .unguarded()
-        .unguarded_snapshot()
-        .is_in_zone(scope, DEV_TEST);
+    let is_dev_test = in_dev_test(context, scope);
     if class.single_member && !is_dev_test {
         return Err(rejected(format!(
             "the class {class_name} does not replicate, and one member alone loses its data with its disk; use a replicated class or a durable cache, or request one member with `dujiang service create {name} --class {class_name} --data-centers DC`"
@@ -150,6 +203,7 @@ fn check_uses(
                 .is_none()
             && let Some(class) = reader.get::<ServiceClassSpec>(class_name)
         {
+            check_class_backup(context, new.scope(), class_name, &class.spec)?;
             default_data_centers(context, new.scope(), name, class_name, &class.spec)?;
         }
     }

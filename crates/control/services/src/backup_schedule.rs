@@ -1,8 +1,9 @@
-//! Starts the scheduled backups of services and durable caches, and exports whether they are overdue.
+//! Starts the scheduled backups of services, of applications' own members and of durable caches, and exports whether
+//! they are overdue.
 
 use std::time::Duration;
 
-use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::service::{BackupService, Service, ServiceSpec};
 use dujiang_api::storage::cache::{BackupCache, Cache, DurableCacheSpec};
@@ -60,7 +61,11 @@ impl Controller for BackupScheduler {
             .list::<DurableCacheSpec>()
             .filter(is_running)
             .map(Subject::Cache);
-        let subjects: Vec<Subject<'_>> = services.chain(caches).collect();
+        let members = cache
+            .list::<ApplicationSpec>()
+            .filter(|application| application.is_active() && application.spec.backs_up_members())
+            .map(Subject::Members);
+        let subjects: Vec<Subject<'_>> = services.chain(members).chain(caches).collect();
 
         let mut overdue = Vec::new();
         let mut due = Vec::new();
@@ -75,6 +80,10 @@ impl Controller for BackupScheduler {
             let is_deferred = match subject {
                 // A deleted service gets its final backup instead.
                 Subject::Service(service) => service.metadata.deleted_at.is_some(),
+                Subject::Members(application) => {
+                    application.metadata.deleted_at.is_some()
+                        || cluster.check_feature(Feature::MemberBackup).is_err()
+                }
                 Subject::Cache(_) => cluster.check_feature(Feature::CacheBackup).is_err(),
             };
             let is_busy = is_deferred
@@ -112,6 +121,7 @@ impl Controller for BackupScheduler {
 #[derive(Clone, Copy)]
 enum Subject<'a> {
     Service(&'a Service),
+    Members(&'a Application),
     Cache(&'a Cache),
 }
 
@@ -119,6 +129,7 @@ impl<'a> Subject<'a> {
     fn id(self) -> &'a str {
         match self {
             Self::Service(service) => service.id(),
+            Self::Members(application) => application.id(),
             Self::Cache(cache) => cache.id(),
         }
     }
@@ -133,6 +144,17 @@ impl<'a> Subject<'a> {
                 has_failed: status.backup_failure.is_some(),
                 scheduled_at: status.backup_scheduled_at,
             },
+            Self::Members(Application {
+                metadata, status, ..
+            }) => {
+                let stored = status.member_backups.as_deref();
+                BackupHistory {
+                    created_at: metadata.created_at.unwrap_or_default(),
+                    last: status.member_backup_list().last(),
+                    has_failed: stored.is_some_and(|stored| stored.backup_failure.is_some()),
+                    scheduled_at: stored.and_then(|stored| stored.backup_scheduled_at),
+                }
+            }
             Self::Cache(Cache {
                 metadata, status, ..
             }) => BackupHistory {
@@ -158,6 +180,16 @@ impl<'a> Subject<'a> {
                 let spec = OperationSpec::new(&BackupService { service: id });
                 let summary = format!("back up the service {}", service.name());
                 controller_operation(spec, &summary, service.scope(), now)
+            }
+            Self::Members(stored) => {
+                let mut application = stored.clone();
+                let backups = application.status.member_backups.get_or_insert_default();
+                backups.backup_scheduled_at = Some(now);
+                txn.save(&application)?;
+
+                let spec = OperationSpec::new(&BackupService { service: id });
+                let summary = format!("back up the members of {}", application.name());
+                controller_operation(spec, &summary, application.scope(), now)
             }
             Self::Cache(stored) => {
                 let mut cache = stored.clone();

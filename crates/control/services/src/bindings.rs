@@ -64,10 +64,9 @@ impl Controller for Bindings {
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let cache = cluster.unguarded_snapshot();
-        let Some(stored) = cache
-            .get::<ApplicationSpec>(id)
-            .filter(|application| application.is_active())
-        else {
+        let Some(stored) = cache.get::<ApplicationSpec>(id).filter(|application| {
+            application.is_active() && application.metadata.deleted_at.is_none()
+        }) else {
             return Ok(Action::Done);
         };
 

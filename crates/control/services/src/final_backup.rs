@@ -1,4 +1,5 @@
-//! Takes the final backup of a deleted service, whose members keep running until that backup has succeeded.
+//! Takes the final backup of a deleted service or of a deleted application's own members. The members keep running until
+//! that backup has succeeded.
 
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::DEFAULT_REPOSITORY;
@@ -7,7 +8,8 @@ use dujiang_api::service::{BackupService, Service};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_databases::final_backup::{ensure, has_instances, has_repository};
-use dujiang_types::AppId;
+use dujiang_types::version::Feature;
+use dujiang_types::{AppId, ObjectMeta};
 
 use crate::observation::{ObservedMember, observe};
 
@@ -17,18 +19,44 @@ pub(crate) async fn advance(
     service: &Service,
     application: Option<&Application>,
 ) -> ApiResult<bool> {
-    if !application.is_some_and(|application| has_served(cluster, application)) {
-        return Ok(true);
+    match application.filter(|application| has_served(cluster, application)) {
+        Some(application) => back_up(cluster, &service.metadata, application).await,
+        None => Ok(true),
     }
-    if has_stopping_caller(cluster, service) || !has_repository(cluster, DEFAULT_REPOSITORY) {
+}
+
+/// Like [`advance`], for an application's own members. The backup starts once the members are closed, because they can
+/// have a published port.
+pub(crate) async fn advance_own(cluster: &Cluster, application: &Application) -> ApiResult<bool> {
+    let is_open = observe(cluster, application)
+        .iter()
+        .filter_map(ObservedMember::report)
+        .any(|report| report.health.serves(false));
+    let set = application.status.members.as_ref();
+    if is_open
+        || set.is_none_or(|set| !set.is_closed)
+        || cluster.check_feature(Feature::MemberBackup).is_err()
+    {
+        return Ok(false);
+    }
+    back_up(cluster, &application.metadata, application).await
+}
+
+/// `deleted` is the metadata of the service, or of `application` itself.
+async fn back_up(
+    cluster: &Cluster,
+    deleted: &ObjectMeta,
+    application: &Application,
+) -> ApiResult<bool> {
+    if has_stopping_caller(cluster, application) || !has_repository(cluster, DEFAULT_REPOSITORY) {
         return Ok(false);
     }
 
     let backup = OperationSpec::new(&BackupService {
-        service: AppId::new(service.id()).map_err(ApiError::internal)?,
+        service: AppId::new(application.id()).map_err(ApiError::internal)?,
     });
-    let summary = format!("final backup of {}", service.name());
-    ensure(cluster, &service.metadata, backup, &summary).await
+    let summary = format!("final backup of {}", application.name());
+    ensure(cluster, deleted, backup, &summary).await
 }
 
 /// Members that have never started have no data.
@@ -41,11 +69,11 @@ fn has_served(cluster: &Cluster, application: &Application) -> bool {
 }
 
 /// The backup must include the requests that the instances of a deleted application finish while they stop.
-fn has_stopping_caller(cluster: &Cluster, service: &Service) -> bool {
+pub(crate) fn has_stopping_caller(cluster: &Cluster, application: &Application) -> bool {
     let cache = cluster.unguarded_snapshot();
-    let mut neighbors = cache.list_in::<ApplicationSpec>(service.scope());
+    let mut neighbors = cache.list_in::<ApplicationSpec>(application.scope());
     neighbors.any(|neighbor| {
         let mut used = neighbor.declared_uses().into_keys();
-        used.any(|name| name == service.name()) && has_instances(cluster, neighbor.id())
+        used.any(|name| name == application.name()) && has_instances(cluster, neighbor.id())
     })
 }

@@ -1,5 +1,5 @@
 //! The controller of clustered applications: creates their secret, lists their callers, records their first start, and
-//! closes them during a restore. It also closes a durable cache during its restore.
+//! closes them during a restore and for their final backup. It also closes a durable cache during its restore.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +16,12 @@ use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::ApiResult;
 use uuid::Uuid;
 
+use crate::final_backup::{advance_own, has_stopping_caller};
 use crate::keys::{add_secret, read_secret};
 use crate::observation::{ObservedMember, observe};
 
-/// How often the reports of a new cluster are examined, until all its members have been ready.
+/// How often the reports of a new cluster are examined, until all its members have been ready, and those of a deleted
+/// application until its final backup.
 const START_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The steps of a restore during which no application may write: the backup of the current data, and the replacement.
@@ -84,13 +86,18 @@ impl Controller for Members {
             cache.list_in::<ApplicationSpec>(stored.scope()),
             stored.name(),
         );
-        next.is_closed = is_closed::<RestoreService>(&cache, id);
+        let awaits_backup = stored.awaits_member_backup();
+        next.is_closed = is_closed::<RestoreService>(&cache, id)
+            || (awaits_backup && !has_stopping_caller(cluster, stored));
+        if awaits_backup && Box::pin(advance_own(cluster, stored)).await? {
+            next.final_backup_generation = Some(stored.metadata.generation);
+        }
         next.is_initialized = set.is_initialized
             || observe(cluster, stored)
                 .iter()
                 .all(ObservedMember::is_synced);
 
-        let action = if next.is_initialized {
+        let action = if next.is_initialized && !awaits_backup {
             Action::Done
         } else {
             Action::RequeueAfter(START_INTERVAL)

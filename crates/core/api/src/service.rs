@@ -253,13 +253,13 @@ fn application_target(application: &AppId) -> Target {
 
 params! {
     /// Backs up a service, and proves in a scratch copy that the backup restores.
-    BackupService = "backup-service", |params| service_target(&params.service), {
-        /// The name of the service.
+    BackupService = "backup-service", |params| application_target(&params.service), {
+        /// The name of the service, or of an application with members.
         pub service: AppId,
     }
     /// Replaces the data of a service by one of its backups.
-    RestoreService = "restore-service", |params| service_target(&params.service), {
-        /// The name of the service.
+    RestoreService = "restore-service", |params| application_target(&params.service), {
+        /// The name of the service, or of an application with members.
         pub service: AppId,
         /// The ID of one of the service's backups, or the name of a `FinalBackup` in the service's environment.
         pub backup: String,

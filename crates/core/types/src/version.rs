@@ -172,6 +172,8 @@ pub enum Feature {
     ImportWithRowSecurity,
     /// An earlier version cannot decode a migration's version above 32 bits.
     LongMigrationVersion,
+    /// An earlier server drops the list of these backups, and an earlier agent cannot decode `disposable`.
+    MemberBackup,
     /// An earlier server ignores a user's name at the OIDC provider.
     ProviderName,
     /// An earlier agent cannot decode the command.
@@ -190,6 +192,10 @@ impl Feature {
             Self::FinalBackupRestore => ([0, 3, 0], "the restore of a final backup"),
             Self::ImportWithRowSecurity => ([0, 3, 0], "the import of a database"),
             Self::LongMigrationVersion => ([0, 3, 0], "a migration's version above 2147483647"),
+            Self::MemberBackup => (
+                [0, 3, 0],
+                "`disposable` or a backup of an application's members",
+            ),
             Self::ProviderName => ([0, 3, 0], "`provider_name`"),
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),

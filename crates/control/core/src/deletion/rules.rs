@@ -101,6 +101,7 @@ fn needs_final_backup(document: &Document, parts: &[&Document]) -> bool {
     let has_script = |part: &Document| !part.spec["members"]["scripts"]["backup"][0].is_null();
 
     has_files(document)
+        || has_member_volumes(document) && has_script(document)
         || parts.iter().any(|part| {
             has_files(part)
                 || part.kind == UnitSpec::KIND

@@ -1,9 +1,10 @@
-//! The `backup-service` workflow: backs up a service, tests the restore, and then removes the expired backups.
+//! The `backup-service` workflow: backs up a service or the members of an application, tests the restore, and then
+//! removes the expired backups.
 
 use dujiang_access::Action;
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::operation::Operation;
-use dujiang_api::service::{BackupService, Service};
+use dujiang_api::service::BackupService;
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
@@ -16,6 +17,7 @@ use dujiang_types::AppId;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
 
+use super::owner::Owner;
 use super::task::{self, COPY_TIMEOUT_S, Outcome};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,15 +54,15 @@ impl Workflow for BackupWorkflow {
     }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &BackupService) -> ApiResult<Admission> {
-        let service =
-            task::require_script(&ctx.cluster, &params.service, DataScript::Backup).await?;
+        let owner = task::require_script(&ctx.cluster, &params.service, DataScript::Backup).await?;
         file_backups::repository(&ctx.cluster)?;
-        check_room(&service)?;
+        check_room(&owner)?;
 
-        Ok(Admission::harmless(format!(
-            "back up the service {}",
-            service.name()
-        )))
+        let name = owner.name();
+        Ok(Admission::harmless(match &owner {
+            Owner::Service(_) => format!("back up the service {name}"),
+            Owner::Application(_) => format!("back up the members of {name}"),
+        }))
     }
 
     #[warn(clippy::wildcard_enum_match_arm)]
@@ -79,8 +81,8 @@ impl Workflow for BackupWorkflow {
 }
 
 /// Fails if the service has so many backups that a user cannot add another.
-pub(super) fn check_room(service: &Service) -> ApiResult<()> {
-    if service.status.backups.len() >= BACKUPS_MAX {
+pub(super) fn check_room(owner: &Owner) -> ApiResult<()> {
+    if owner.backups().len() >= BACKUPS_MAX {
         return Err(rejected(format!(
             "the service has {BACKUPS_MAX} backups; wait until the oldest expires"
         )));
@@ -88,25 +90,25 @@ pub(super) fn check_room(service: &Service) -> ApiResult<()> {
     Ok(())
 }
 
-/// Starts or polls a backup. Once the backup has passed its test restore, returns the service with the backup at the end
+/// Starts or polls a backup. Once the backup has passed its test restore, returns the owner with the backup at the end
 /// of its list, for the caller to store.
 pub(super) async fn take_backup(
     ctx: &Context,
     id: &AppId,
     operation: &mut Operation,
-) -> ApiResult<Option<Service>> {
+) -> ApiResult<Option<Owner>> {
     let cluster = &ctx.cluster;
     let outcome = task::poll(cluster, operation, id, MemberAction::BackUp).await?;
-    let mut service = task::require_script(cluster, id, DataScript::Backup).await?;
+    let mut owner = task::require_script(cluster, id, DataScript::Backup).await?;
 
     match outcome {
         Outcome::Running => Ok(None),
-        Outcome::Failed(cause) => Err(task::backup_failure(cluster, service, cause).await),
+        Outcome::Failed(cause) => Err(task::backup_failure(cluster, owner, cause).await),
         Outcome::Succeeded(outcome) => {
             let backup = task::verified_backup(cluster, operation, outcome)?;
-            service.status.backups.push(backup);
-            service.status.backup_failure = None;
-            Ok(Some(service))
+            owner.backups_mut().push(backup);
+            *owner.failure_mut() = None;
+            Ok(Some(owner))
         }
     }
 }
@@ -118,18 +120,18 @@ async fn back_up(
     state: &mut BackupState,
 ) -> ApiResult<Progress> {
     let cluster = &ctx.cluster.clone();
-    let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
+    let Some(mut owner) = take_backup(ctx, &params.service, operation).await? else {
         return Ok(Progress::Waiting);
     };
     let oldest =
         cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
-    let backups = &mut service.status.backups;
+    let backups = owner.backups_mut();
     state.backup = backups.last().cloned();
     state.expired = backups
         .extract_if(.., |backup| backup.time < oldest)
         .collect();
 
-    ctx.txn.save(&service)?;
+    owner.save(&mut ctx.txn)?;
     Ok(Progress::Done)
 }
 

@@ -3,6 +3,7 @@
 mod backup;
 mod cache;
 mod import;
+mod owner;
 mod recover;
 mod replace;
 mod restore;

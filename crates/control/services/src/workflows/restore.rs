@@ -9,7 +9,7 @@ use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::service::{RestoreService, Service};
+use dujiang_api::service::RestoreService;
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
@@ -22,6 +22,7 @@ use dujiang_types::version::Feature;
 use dujiang_workflow::{Progress, Step};
 
 use super::backup::{check_room, take_backup};
+use super::owner::Owner;
 use super::task::{self, COPY_TIMEOUT_S, MEMBER_TIMEOUT, Outcome};
 use crate::members::CLOSED_STEPS;
 use crate::observation::{ObservedMember, observe};
@@ -62,10 +63,9 @@ impl Workflow for RestoreWorkflow {
         caller: &Caller,
         params: &RestoreService,
     ) -> ApiResult<Admission> {
-        let service =
+        let owner =
             task::require_script(&ctx.cluster, &params.service, DataScript::Restore).await?;
-        let (FileBackup { time, .. }, record) =
-            find_backup(&ctx.cluster, &service, &params.backup)?;
+        let (FileBackup { time, .. }, record) = find_backup(&ctx.cluster, &owner, &params.backup)?;
         if let Some(record) = record {
             ctx.cluster.check_feature(Feature::FinalBackupRestore)?;
             if !ctx.is_approval {
@@ -74,14 +74,14 @@ impl Workflow for RestoreWorkflow {
         }
 
         let id = &params.backup;
-        let name = service.name();
+        let name = owner.name();
 
         Ok(Admission::new(if params.discard_current {
             format!(
                 "replace the data of {name} by the backup {id} of {time}, and discard the current data"
             )
         } else {
-            check_room(&service)?;
+            check_room(&owner)?;
             format!("replace the data of {name} by the backup {id} of {time}")
         }))
     }
@@ -102,29 +102,26 @@ impl Workflow for RestoreWorkflow {
     }
 }
 
-/// The service's own backup with this ID, or else the final backup with this name, together with its record.
+/// The owner's backup with this ID, or else the final backup with this name, together with its record.
 fn find_backup(
     cluster: &Cluster,
-    service: &Service,
+    owner: &Owner,
     id: &str,
 ) -> ApiResult<(FileBackup, Option<Object<FinalBackupSpec>>)> {
-    let mut backups = service.status.backups.iter();
+    let mut backups = owner.backups().iter();
     if let Some(backup) = backups.find(|backup| backup.id == id) {
         return Ok((backup.clone(), None));
     }
 
     let cache = cluster.unguarded_snapshot();
-    let class = &service.spec.class;
-    match final_backups::find(&cache, service.id(), id) {
-        Some(record) if record.spec.class.as_ref() == Some(class) => {
+    match final_backups::find(&cache, owner.id(), id) {
+        Some(record) => {
+            owner.check_source(id, &record.spec)?;
             Ok((record.spec.backup.clone(), Some(record.clone())))
         }
-        Some(_) => Err(rejected(format!(
-            "{id} is not the backup of a service of the class {class}"
-        ))),
         None => Err(rejected(format!(
             "{} has no backup {id}; `dujiang service backups` lists its backups",
-            service.name()
+            owner.name()
         ))),
     }
 }
@@ -163,16 +160,16 @@ async fn save_current(
         ));
     }
 
-    let Some(mut service) = take_backup(ctx, &params.service, operation).await? else {
+    let Some(mut owner) = take_backup(ctx, &params.service, operation).await? else {
         return Ok(Progress::Waiting);
     };
 
-    if let Some(backup) = service.status.backups.last_mut() {
+    if let Some(backup) = owner.backups_mut().last_mut() {
         backup.replaced_at = Some(ctx.cluster.now());
         let reason = format!("to undo this restore, restore the backup {}", backup.id);
         operation.status.log("saved", reason, ctx.cluster.now());
     }
-    ctx.txn.save(&service)?;
+    owner.save(&mut ctx.txn)?;
     Ok(Progress::Done)
 }
 
@@ -182,9 +179,9 @@ async fn poll_script(
     params: &RestoreService,
     operation: &mut Operation,
     action: fn(FileBackup) -> MemberAction,
-) -> ApiResult<(Service, Outcome)> {
-    let service = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-    let (backup, record) = find_backup(cluster, &service, &params.backup)?;
+) -> ApiResult<(Owner, Outcome)> {
+    let owner = task::require_script(cluster, &params.service, DataScript::Restore).await?;
+    let (backup, record) = find_backup(cluster, &owner, &params.backup)?;
     let source_uid = record.map(|record| record.spec.uid);
 
     let outcome = task::poll_from(
@@ -195,7 +192,7 @@ async fn poll_script(
         source_uid,
     )
     .await?;
-    Ok((service, outcome))
+    Ok((owner, outcome))
 }
 
 async fn verify(
@@ -203,7 +200,7 @@ async fn verify(
     params: &RestoreService,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (service, outcome) = poll_script(cluster, params, operation, MemberAction::Verify).await?;
+    let (owner, outcome) = poll_script(cluster, params, operation, MemberAction::Verify).await?;
     match outcome {
         Outcome::Running => Ok(Progress::Waiting),
         Outcome::Succeeded(outcome) => {
@@ -212,7 +209,7 @@ async fn verify(
                 .log("verified", outcome.summary, cluster.now());
             Ok(Progress::Done)
         }
-        Outcome::Failed(cause) => Err(task::backup_failure(cluster, service, cause).await),
+        Outcome::Failed(cause) => Err(task::backup_failure(cluster, owner, cause).await),
     }
 }
 

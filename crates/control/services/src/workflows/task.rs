@@ -3,7 +3,7 @@
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
-use dujiang_api::service::{Service, ServiceSpec};
+use dujiang_api::service::ServiceSpec;
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_assignment::{TaskState, Work};
@@ -13,11 +13,14 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Lock, wait};
 use dujiang_databases::file_backups;
 use dujiang_hosts::tasks;
+use dujiang_store::Txn;
+use dujiang_types::version::Feature;
 use dujiang_types::versioned_secret::VersionedSecret;
-use dujiang_types::{AppId, HostId};
+use dujiang_types::{AppId, HostId, ObjectMeta};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;
 
+use super::owner::Owner;
 use crate::observation::{ObservedMember, observe};
 
 /// The timeout of a step that copies all data of a service, in seconds.
@@ -30,26 +33,47 @@ pub(super) fn lock(service: &AppId) -> Lock {
     Lock::exclusive("service-data", service.as_str())
 }
 
-/// Reads a service. Fails if its class has no such script, or if the service is deleted and needs no final backup.
+/// Reads the service with this id, or else the application with its own members. Fails if the members have no such
+/// script, or if their owner is deleted and needs no final backup. Only a service can import.
 pub(super) async fn require_script(
     cluster: &Cluster,
     id: &AppId,
     script: DataScript,
-) -> ApiResult<Service> {
-    let service = cluster.require::<ServiceSpec>(id.as_str()).await?;
-    if script != DataScript::Backup || !awaits_final_backup(&service.metadata) {
-        require_live(&service.metadata)?;
+) -> ApiResult<Owner> {
+    let application = Box::new(cluster.require::<ApplicationSpec>(id.as_str()).await?);
+    let members = application.spec.members.as_ref();
+    let has_script = members.is_some_and(|members| !members.scripts.command(script).is_empty());
+    let check_live = |metadata: &ObjectMeta| {
+        if script == DataScript::Backup && awaits_final_backup(metadata) {
+            return Ok(());
+        }
+        require_live(metadata)
+    };
+
+    if members.is_some()
+        && application.spec.service_generation.is_none()
+        && script != DataScript::Import
+    {
+        cluster.check_feature(Feature::MemberBackup)?;
+        check_live(&application.metadata)?;
+        if !has_script {
+            return Err(rejected(format!(
+                "{} has no scripts for backups; add `backup`, `verify` and `restore` to `members.scripts`",
+                application.name()
+            )));
+        }
+        return Ok(Owner::Application(application));
     }
 
-    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
-    let members = application.spec.members.unwrap_or_default();
-    if members.scripts.command(script).is_empty() {
+    let service = cluster.require::<ServiceSpec>(id.as_str()).await?;
+    check_live(&service.metadata)?;
+    if !has_script {
         return Err(rejected(format!(
             "the class {} does not support this operation",
             service.spec.class
         )));
     }
-    Ok(service)
+    Ok(Owner::Service(Box::new(service)))
 }
 
 /// The state of a script's task.
@@ -211,16 +235,15 @@ fn can_run_scripts(application: &Application, member: &ObservedMember) -> bool {
         .is_some_and(|report| report.health.ready && (report.health.writer || !single_writer))
 }
 
-/// Records in the service's status why a backup or a test restore has failed, and returns the error for the step.
-pub(super) async fn backup_failure(
-    cluster: &Cluster,
-    mut service: Service,
-    cause: String,
-) -> ApiError {
+/// Records in the owner's status why a backup or a test restore has failed, and returns the error for the step.
+pub(super) async fn backup_failure(cluster: &Cluster, mut owner: Owner, cause: String) -> ApiError {
     // A failed step discards its transaction, so this write cannot be part of it.
-    if service.status.backup_failure.as_ref() != Some(&cause) {
-        service.status.backup_failure = Some(cause.clone());
-        if let Err(error) = cluster.save(service).await {
+    if owner.failure_mut().replace(cause.clone()).as_ref() != Some(&cause) {
+        let mut txn = Txn::new();
+        if let Err(error) = owner.save(&mut txn) {
+            return error;
+        }
+        if let Err(error) = cluster.commit(txn).await {
             return error;
         }
     }

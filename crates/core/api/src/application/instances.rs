@@ -15,11 +15,14 @@ use utoipa::ToSchema;
 use crate::Condition;
 use crate::application::canary::Canary;
 use crate::application::features::{BucketSpec, ReplicatedVolumeSpec};
-use crate::application::member_set::{MemberSetSpec, MemberSetStatus, ServiceBinding};
+use crate::application::member_set::{
+    MemberBackups, MemberSetSpec, MemberSetStatus, ServiceBinding,
+};
 use crate::application::process::{
     GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB,
 };
 use crate::application::singleton::SingletonStatus;
+use crate::storage::bucket::FileBackup;
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
 pub const INSTANCES_MAX: u16 = 32;
@@ -284,6 +287,9 @@ pub struct ApplicationStatus {
     /// Where the application's members run, and which applications use them. Absent without members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSetStatus>,
+    /// The backups of an application's own members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_backups: Option<Box<MemberBackups>>,
     /// How the application reaches the services that it uses, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub bindings: BTreeMap<String, ServiceBinding>,
@@ -319,6 +325,14 @@ pub struct ApplicationStatus {
 }
 
 impl ApplicationStatus {
+    /// The backups of the application's own members, oldest first.
+    pub fn member_backup_list(&self) -> &[FileBackup] {
+        match &self.member_backups {
+            Some(stored) => &stored.backups,
+            None => &[],
+        }
+    }
+
     /// The application's instances in a data center. A data center without an entry runs the current spec, as revision
     /// 0.
     pub fn instances_in(&self, dc: &DcId) -> DataCenterInstances {

@@ -9,8 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dujiang_types::{DcId, HostId};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::storage::bucket::FileBackup;
 
 /// The prefix of the keys in an application's `Secret` that the platform writes, and that no client can change.
 pub const RESERVED_SECRET_PREFIX: &str = "dujiang.";
@@ -31,6 +34,13 @@ pub fn volumes_dir(uid: &str) -> String {
     format!("members/{uid}")
 }
 
+/// Whether the `spec` of an application or a service class has members that neither have a `backup` script nor are
+/// `disposable`.
+pub fn lacks_backup(spec: &serde_json::Value) -> bool {
+    let members = &spec["members"];
+    !members.is_null() && members["scripts"]["backup"][0].is_null() && members["disposable"] != true
+}
+
 /// Runs an application's command as one member in each data center. The members replicate by themselves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -47,6 +57,9 @@ pub struct MemberSetSpec {
     /// Whether one member can serve alone after two operators have accepted the loss of the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_recover: bool,
+    /// Whether the members' data needs no backup. Outside the dev/test zone, members need this or a `backup` script.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disposable: bool,
     /// The variables of each application that uses the members. `$(HOST)`, `$(USER)`, `$(PASSWORD)` and `$(NAME)` are
     /// replaced in the values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -250,6 +263,25 @@ pub struct MemberSetStatus {
     /// Whether the members keep applications out, because a restore is about to replace the data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_closed: bool,
+    /// The generation of the deleted application whose members have their final backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub final_backup_generation: Option<u64>,
+}
+
+/// The backups of an application's own members.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct MemberBackups {
+    /// The backups, oldest first. Each has passed a test restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<FileBackup>,
+    /// Why the last backup or test restore failed. The listed backups may be damaged until a new one succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_failure: Option<String>,
+    /// When the last scheduled backup was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub backup_scheduled_at: Option<Timestamp>,
 }
 
 /// The decision of two operators that one member continues alone.

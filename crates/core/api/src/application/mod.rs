@@ -267,9 +267,24 @@ impl Application {
         }
     }
 
-    /// Whether the application is neither suspended nor deleted.
+    /// Whether the application is neither suspended nor deleted, or its members must still run for their final backup.
     pub fn is_active(&self) -> bool {
-        !self.spec.suspended && self.metadata.deleted_at.is_none()
+        (!self.spec.suspended && self.metadata.deleted_at.is_none()) || self.awaits_member_backup()
+    }
+
+    fn awaits_final_backup(&self) -> bool {
+        let metadata = &self.metadata;
+        metadata.deleted_at.is_some() && metadata.finalizers.contains(FINAL_BACKUP_FINALIZER)
+    }
+
+    /// Whether the application is deleted, and its own members lack their final backup. Members that have never admitted
+    /// a client need none.
+    pub fn awaits_member_backup(&self) -> bool {
+        self.awaits_final_backup()
+            && self.spec.backs_up_members()
+            && self.status.members.as_ref().is_some_and(|set| {
+                set.is_initialized && set.final_backup_generation != Some(self.metadata.generation)
+            })
     }
 
     /// The bucket that the application's spec declares. If the spec has none, the bucket of a revision that still runs
@@ -312,11 +327,7 @@ impl Application {
     /// Whether the application's cache runs. The durable cache of a deleted application runs until the final backups
     /// are complete, even if the application was suspended.
     pub fn runs_cache(&self) -> bool {
-        let finalizers = &self.metadata.finalizers;
-        let awaits_backup =
-            self.metadata.deleted_at.is_some() && finalizers.contains(FINAL_BACKUP_FINALIZER);
-
-        self.is_active() || (awaits_backup && self.spec.has_durable_cache())
+        self.is_active() || (self.awaits_final_backup() && self.spec.has_durable_cache())
     }
 
     /// Whether `host` runs the application's instances or its cache, and so needs the application's key and certificate.
@@ -345,6 +356,13 @@ impl ApplicationSpec {
             && self.workload() != Workload::Sdk
             && !self.database
             && self.cache.is_none()
+    }
+
+    /// Whether the application has members with a `backup` script that belong to no service.
+    pub fn backs_up_members(&self) -> bool {
+        let members = self.members.as_ref();
+        self.service_generation.is_none()
+            && members.is_some_and(|members| !members.scripts.backup.is_empty())
     }
 
     /// The port of the application's members that gateways publish.

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use dujiang_api::Document;
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::member_set::lacks_backup;
 use dujiang_api::application::relay;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::datacenter::{DEV_TEST, DataCenterSpec};
@@ -27,6 +28,8 @@ const SANDBOX_PATHS_LABEL: &str = "dujiang/sandbox-paths-set";
 const PLAIN_HTTP_LABEL: &str = "dujiang/plain-http";
 /// The label of the settings that confirms services with one member. Earlier versions chose one member without being asked.
 const ONE_MEMBER_LABEL: &str = "dujiang/one-member-services";
+/// The label that confirms members without backups. Earlier versions refuse the field `disposable`.
+const DISPOSABLE_LABEL: &str = "dujiang/disposable";
 /// The label of a service that confirms its update after the upgrade. Earlier versions refuse the new classes.
 const UPDATE_LATER_LABEL: &str = "dujiang/update-after-upgrade";
 /// For the shipped classes with several members: a script of version 0.2, and the later script that heals damaged files.
@@ -104,7 +107,7 @@ pub(super) fn open_decisions(resources: &[Document]) -> Vec<String> {
     open
 }
 
-/// The open decisions of services. A service keeps its members and its scripts through an upgrade of the platform.
+/// The open decisions of services and other members, which keep their data centers and scripts through an upgrade.
 fn service_decisions(resources: &[Document]) -> Vec<String> {
     let mut open = Vec::new();
     // With three data centers, one member was always a request.
@@ -113,16 +116,23 @@ fn service_decisions(resources: &[Document]) -> Vec<String> {
     for service in of_kind::<ApplicationSpec>(resources) {
         let spec = &service.spec;
         let path = service.path();
+        let is_dev_test = of_kind::<EnvironmentSpec>(resources).any(|environment| {
+            environment.id() == service.metadata.scope.id() && environment.spec["zone"] == DEV_TEST
+        });
+        let needs_backup = lacks_backup(spec) && !is_dev_test;
         if spec["service_generation"].is_null() {
+            if needs_backup && !is_confirmed(resources, service, DISPOSABLE_LABEL) {
+                open.push(format!(
+                    "applications/{path} has members without backups; add `backup`, `verify` and `restore` to \
+                     `members.scripts`, or add the label `{DISPOSABLE_LABEL}: \"true\"` if their data needs no backup"
+                ));
+            }
             continue;
         }
 
         let declared =
             of_kind::<ServiceSpec>(resources).find(|declared| declared.id() == service.id());
         let declared = declared.unwrap_or(service);
-        let is_dev_test = of_kind::<EnvironmentSpec>(resources).any(|environment| {
-            environment.id() == service.metadata.scope.id() && environment.spec["zone"] == DEV_TEST
-        });
         let has_one_member = strings(&spec["data_centers"]).len() == 1;
         if has_one_member
             && was_default
@@ -135,7 +145,16 @@ fn service_decisions(resources: &[Document]) -> Vec<String> {
             ));
         }
 
-        if let Some(fault) = fault_of_scripts(&spec["files"])
+        // The update that corrects the shipped class `redis` also adds its backups.
+        let fault = fault_of_scripts(&spec["files"]);
+        if needs_backup && fault.is_none() && !is_confirmed(resources, declared, DISPOSABLE_LABEL) {
+            open.push(format!(
+                "services/{path} has no backups; add `backup`, `verify` and `restore` to the scripts of its class and run \
+                 `dujiang service update`, or add the label `{DISPOSABLE_LABEL}: \"true\"` if its data needs no backup"
+            ));
+        }
+
+        if let Some(fault) = fault
             && !is_confirmed(resources, declared, UPDATE_LATER_LABEL)
         {
             open.push(format!(
@@ -156,7 +175,7 @@ fn fault_of_scripts(files: &Value) -> Option<&'static str> {
         .iter()
         .any(|text| text.contains(EVICTING_SCRIPT))
     {
-        Some("evicts acknowledged keys when it is full")
+        Some("has no backups, and evicts acknowledged keys when it is full")
     } else {
         HEALING_SCRIPTS
             .iter()
@@ -330,6 +349,22 @@ mod tests {
             json!(include_str!("../../../../../services/redis/member.py"));
         resources[1].spec["zone"] = json!(DEV_TEST);
         assert!(service_decisions(&resources).is_empty());
+    }
+
+    #[test]
+    fn names_members_without_backups() {
+        for (generation, scripts, count) in [
+            (Value::Null, json!({}), 1),
+            (json!(1), json!({}), 1),
+            (Value::Null, json!({"backup": ["dump"]}), 0),
+        ] {
+            let spec = json!({"service_generation": generation, "members": {"scripts": scripts}});
+            let mut resources = [document("Application", "queue", spec)];
+            assert_eq!(service_decisions(&resources).len(), count, "{scripts}");
+
+            confirm(&mut resources[0], DISPOSABLE_LABEL);
+            assert!(service_decisions(&resources).is_empty());
+        }
     }
 
     #[test]

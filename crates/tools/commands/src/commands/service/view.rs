@@ -1,6 +1,7 @@
 //! `dujiang service status` and `backups`: tables of a service's conditions, members and backups.
 
 use dujiang_api::ConditionStatus;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::service::{Service, ServiceMemberState, ServiceSpec};
 use dujiang_api::storage::bucket::FileBackup;
 use dujiang_types::{AppId, Failure};
@@ -68,6 +69,19 @@ pub(super) fn status(args: &ViewArgs, context: &Context) -> Result<(), Failure> 
 }
 
 pub(super) fn backups(args: &ViewArgs, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    let application = context.block_on(async {
+        let applications = client.resources::<ApplicationSpec>();
+        Ok(applications.get_opt(args.name.as_str()).await?)
+    })?;
+    if let Some(application) = application
+        && application.spec.members.is_some()
+        && application.spec.service_generation.is_none()
+    {
+        let own = *application.status.member_backups.unwrap_or_default();
+        return print_backups(own.backups, own.backup_failure, args.output);
+    }
+
     let status = fetch(args, context)?.status;
     print_backups(status.backups, status.backup_failure, args.output)
 }
