@@ -15,6 +15,7 @@ mod keys;
 mod lockouts;
 pub mod placement;
 mod records;
+mod removal;
 mod reports;
 mod shared_documents;
 mod singletons;
@@ -35,6 +36,7 @@ use crate::collector::TaskCollector;
 use crate::feed::AssignmentFeed;
 use crate::key_delivery::KeyDelivery;
 use crate::placement::InstancePlacer;
+use crate::removal::KeepCacheHost;
 use crate::reports::WorkReports;
 use crate::singletons::SingletonController;
 use crate::storage_keys::StorageKeys;
@@ -55,6 +57,7 @@ pub fn register(extensions: &mut Extensions, keys: AssignmentKeys) {
     extensions.record::<dujiang_assignment::Task>(dujiang_control_core::cache::TASKS_PREFIX);
     extensions.state(WorkReports::default());
     extensions.state(AssignmentFeed::default());
+    extensions.admission.push(Box::new(KeepCacheHost));
 
     extensions.key_consumers.push(Arc::new(StorageKeys));
     for name in [KeyName::PlatformSecret, KeyName::TokenSigning] {

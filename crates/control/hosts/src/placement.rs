@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_api::Kind as _;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::host::{HostPhase, HostSpec};
-use dujiang_api::storage::cache::DurableCacheSpec;
+use dujiang_api::storage::cache::{CacheStatus, DurableCacheSpec};
 use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::member_placement::place_members;
@@ -254,6 +254,14 @@ pub(crate) fn plan(
     }
 
     plan
+}
+
+/// Whether an application's durable cache has data on `host` that must be copied before the host is given up. The cache
+/// of a deleted application needs no copy once it has stopped, because its final backup is then taken or given up.
+pub fn needs_cache_host(application: &Application, cache: &CacheStatus, host: &str) -> bool {
+    let is_member = cache.members.keys().any(|member| member.as_str() == host);
+
+    is_member && (application.metadata.deleted_at.is_none() || application.runs_cache())
 }
 
 /// Checks, before `host` is drained, that the application's instances on it have another host in the same data center.

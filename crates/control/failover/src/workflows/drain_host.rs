@@ -5,12 +5,17 @@
 //! With `keep_replicas`, only the primaries move, and the host ends in the phase `maintenance`. Nothing is copied, so this
 //! takes seconds, and also works for a data center's only host. Each unit lacks one standby while the host is off.
 
+use std::fmt::Display;
+
 use dujiang_access::Action;
+use dujiang_api::application::Application;
 use dujiang_api::datacenter::DEV_TEST;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
 use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
+use dujiang_assignment::placement::PlacementError::MemberHasVolume;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
@@ -19,7 +24,7 @@ use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Lock, Workflow, child_operation, wait,
 };
-use dujiang_hosts::placement::{check_drain, zone_of};
+use dujiang_hosts::placement::{check_drain, needs_cache_host, zone_of};
 use dujiang_types::{DcId, HostId, Scope, UnitId};
 use dujiang_unit::controller::move_rejection;
 use dujiang_unit::placement::PlacementError;
@@ -35,7 +40,7 @@ use crate::placement::cached_scheduler;
 /// changing or a move keeps failing.
 const EVENTS_MAX: usize = 5_000;
 
-/// The reason why a replica cannot leave a host that is being drained.
+/// The reason why a replica or a durable cache cannot leave a host that is being drained.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error(
@@ -46,6 +51,10 @@ pub(crate) enum Obstacle {
     Placement(#[from] PlacementError),
     #[error("{}", .0.join("; "))]
     NoMoveTarget(Vec<String>),
+    #[error(
+        "its durable cache has data there, which is not copied while the application is suspended; set spec.suspended to false until the drain ends, or delete the application, which takes a final backup"
+    )]
+    SuspendedCache,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -125,12 +134,19 @@ impl Workflow for DrainHostWorkflow {
             }
 
             for application in cache.applications.values() {
-                check_drain(&ctx.cluster, application, host).map_err(|reason| {
-                    rejected(format!(
-                        "{} cannot leave {host}: {reason}",
-                        application.path()
-                    ))
-                })?;
+                check_drain(&ctx.cluster, application, host)
+                    .map_err(|reason| rejected(cannot_leave(application, host, &reason)))?;
+
+                // The units of a host that is down need new replicas now, so that drain waits for the cache at its end.
+                if has_suspended_cache_on(&cache, application, host)
+                    && ctx.cluster.is_reporting(host)
+                {
+                    return Err(rejected(cannot_leave(
+                        application,
+                        host,
+                        &Obstacle::SuspendedCache,
+                    )));
+                }
             }
         }
 
@@ -214,6 +230,28 @@ impl Workflow for DrainHostWorkflow {
 
 fn is_on(unit: &Unit, host: &HostId) -> bool {
     unit.status.placement_on(host).is_some()
+}
+
+fn cannot_leave(application: &Application, host: &HostId, reason: &impl Display) -> String {
+    format!("{} cannot leave {host}: {reason}", application.path())
+}
+
+/// Whether the application's durable cache has data on `host` that a drain must copy.
+fn has_cache_on(cache: &ResourceCache, application: &Application, host: &HostId) -> bool {
+    cache
+        .get::<DurableCacheSpec>(application.id())
+        .is_some_and(|durable| needs_cache_host(application, &durable.status, host.as_str()))
+}
+
+/// Like [`has_cache_on`], but only if no server of the cache runs, so that nothing can copy the data.
+fn has_suspended_cache_on(cache: &ResourceCache, application: &Application, host: &HostId) -> bool {
+    !application.runs_cache() && has_cache_on(cache, application, host)
+}
+
+/// Whether a member of the application has its volume on `host`, even if the member is stopped.
+fn has_member_on(application: &Application, host: &HostId) -> bool {
+    let set = application.status.members.as_ref();
+    set.is_some_and(|set| set.routes.index_on(host).is_some())
 }
 
 /// Checks that the unit can acknowledge commits while its replica in `dc` is copied to another host.
@@ -434,17 +472,27 @@ fn is_moving(ctx: &Context, unit: &UnitId) -> bool {
     active.iter().any(|operation| operation.spec.is::<Move>())
 }
 
-/// Waits until no application runs on the draining host, and logs which application is left. The placement controller
-/// removes each instance as soon as its replacement is ready.
+/// Waits until no application runs or has data on the draining host, and logs which application is left. The placement
+/// controller removes each instance as soon as its replacement is ready.
 fn wait_for_instances(cluster: &Cluster, host: &HostId, operation: &mut Operation) -> Progress {
     let cache = cluster.unguarded_snapshot();
-    let Some(application) = cache
-        .applications
-        .values()
-        .find(|application| application.runs_on(host))
-    else {
+    let Some(application) = cache.applications.values().find(|application| {
+        application.runs_on(host)
+            || has_cache_on(&cache, application, host)
+            || has_member_on(application, host)
+    }) else {
         return Progress::Done;
     };
+
+    // An application may have been suspended, or a member placed, since the drain was admitted.
+    if has_suspended_cache_on(&cache, application, host) {
+        let reason = cannot_leave(application, host, &Obstacle::SuspendedCache);
+        return wait(operation, reason, cluster.now());
+    }
+    if has_member_on(application, host) {
+        let reason = cannot_leave(application, host, &MemberHasVolume);
+        return wait(operation, reason, cluster.now());
+    }
 
     let cause = application
         .status
