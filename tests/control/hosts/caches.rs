@@ -168,6 +168,10 @@ async fn drain_copies_a_deleted_cache_until_its_final_backup() {
         })
         .await;
     let primary = status(&server.app().unguarded_snapshot()).primary.unwrap();
+    server
+        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+        .await;
+    hosts.tick(&server).await;
     hosts
         .run(&server, "drain-host", json!({"host": primary}))
         .await;

@@ -174,9 +174,10 @@ async fn deleted_application_without_parts_keeps_the_volumes_of_its_members() {
     document["spec"]["members"] = json!({"volume_mib": 64, "scripts": {"status": ["status"]},
         "ports": {"mqtt": {"port": 1883}}});
     server.put(&application, &document).await;
-    server
-        .wait_for(&application, |stored| {
-            stored["status"]["members"].is_object()
+    server.wait_for_cache().await;
+    platform
+        .until("placed", &|_| {
+            platform.application("orders").status.members.is_some()
         })
         .await;
     let tombstone = TombstoneSpec::name_for(&volumes_dir(&platform.members().routes.uid));
