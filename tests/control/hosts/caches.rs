@@ -22,15 +22,17 @@ fn status(resources: &ResourceCache) -> CacheStatus {
     cache.map(|cache| cache.status.clone()).unwrap_or_default()
 }
 
-/// Starts a cache with its primary in the data center `a`, and its replica in `b`, which has a spare host. Also returns
+/// Starts a cache with its primary in the data center `a`, and its replica in `b`. Both have a spare host. Also returns
 /// the application and the replica's host.
 async fn start_replicated() -> (TestServer, FakeHosts, Value, HostId) {
     let server = TestServer::paused().await;
     make_cloud(&server).await;
     set_retention(&server, 1).await;
-    server
-        .put("/v1/hosts/b2", &host("b", "127.0.12.2", false))
-        .await;
+    for (dc, address) in [("a", "127.0.11.2"), ("b", "127.0.12.2")] {
+        server
+            .put(&format!("/v1/hosts/{dc}2"), &host(dc, address, false))
+            .await;
+    }
     let hosts = fake_hosts::start(&server).await;
 
     let mut application = web("web.localhost");
@@ -168,10 +170,6 @@ async fn drain_copies_a_deleted_cache_until_its_final_backup() {
         })
         .await;
     let primary = status(&server.app().unguarded_snapshot()).primary.unwrap();
-    server
-        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
-        .await;
-    hosts.tick(&server).await;
     hosts
         .run(&server, "drain-host", json!({"host": primary}))
         .await;
