@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
 use crate::resource::Empty;
-use crate::storage::bucket::FileBackup;
+use crate::storage::file_backup::FileBackup;
 use crate::{AccessClass, Kind};
 
 /// What deleting a resource would affect. Resources are listed as `PLURAL/NAME`.

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use crate::application::member_set::MemberSetSpec;
 use crate::operation::Target;
-use crate::storage::bucket::FileBackup;
+use crate::storage::file_backup::FileBackup;
 use crate::{Condition, Resource, params};
 
 /// The condition that is true while a write of an application can commit.

@@ -2,7 +2,7 @@
 
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::resource::Empty;
-use dujiang_api::storage::bucket::FileBackup;
+use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::{Document, Object};
 use dujiang_store::Txn;
 use dujiang_types::scope::{name_of, sibling_id};

@@ -11,9 +11,8 @@
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::storage::bucket::{
-    BucketBacked, BucketPhase, BucketSpec, FileBackup, storage_uid,
-};
+use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
+use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::{Kind as _, Object};

@@ -10,7 +10,7 @@ use dujiang_api::application::member_set::DataScript;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::RestoreService;
-use dujiang_api::storage::bucket::FileBackup;
+use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

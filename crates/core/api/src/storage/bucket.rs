@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 pub use crate::application::features::BucketSpec;
 use crate::application::{Application, ApplicationSpec};
 use crate::config::attributes_of;
+use crate::storage::file_backup::FileBackup;
 use crate::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_types::ScopeLevel;
 
@@ -48,29 +49,6 @@ pub struct BucketStatus {
     /// The copies that a restore is filling (`pending`), has replaced (`active`) or has discarded (`erasing`), by UID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inactive_copies: BTreeMap<String, BucketPhase>,
-}
-
-/// A verified backup of a volume or a bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct FileBackup {
-    /// The ID of the restic snapshot.
-    pub id: String,
-    /// When the backup began. The backup of a volume has the files of that moment.
-    #[schema(value_type = String, format = DateTime)]
-    pub time: Timestamp,
-    /// The size of the backed-up data in bytes.
-    pub bytes: u64,
-    /// When a restore replaced these files, if the backup was taken for that reason.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, format = DateTime)]
-    pub replaced_at: Option<Timestamp>,
-    /// When a bucket's objects began to be read, if that was after `time`. A bucket that is backed up after its
-    /// application's volume gets the time of the volume's backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, format = DateTime)]
-    pub read_at: Option<Timestamp>,
-    /// The version of the platform secret from which the backup's password is derived.
-    pub key_version: u32,
 }
 
 /// The UID under which the object store keeps the current data of a bucket or a volume.

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use crate::application::ApplicationSpec;
 use crate::host::HostSpec;
 use crate::operation::Target;
-use crate::storage::bucket::FileBackup;
+use crate::storage::file_backup::FileBackup;
 use crate::{AccessClass, Condition, ConditionStatus, Kind, Object, Reference, params};
 
 /// The condition that is true while the primary accepts commands.

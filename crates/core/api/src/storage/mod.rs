@@ -2,5 +2,6 @@
 
 pub mod bucket;
 pub mod cache;
+pub mod file_backup;
 pub mod object_store;
 pub mod replicated_volume;
