@@ -19,6 +19,7 @@ pub mod metrics;
 pub mod ports;
 pub mod proc;
 pub mod process;
+pub mod programs;
 pub mod proxy_protocol;
 pub mod retry;
 pub mod s3;

@@ -1,13 +1,12 @@
 //! Checks what the operating system provides: time synchronization, isolation, and the programs that the agent runs.
 
-use std::path::{Path, PathBuf};
-use std::{env, io};
+use std::io;
+use std::path::Path;
 
 use dujiang_api::postgres::parameters::major_version;
 use dujiang_api::status::diagnosis::{CLOCK_REMEDY, Check, Finding};
 use dujiang_postgres::backup::pgbackrest_program;
 use dujiang_postgres::{Installation, PostgresError};
-use dujiang_service::files;
 use dujiang_service::sandbox::Support;
 use dujiang_types::validation::join;
 use tokio::process::Command;
@@ -100,14 +99,10 @@ pub(super) fn check_isolation(is_production: bool) -> Finding {
 /// Checks for `dujiang doctor` that each program exists beside this executable or in `PATH`. `programs` pairs each name
 /// with its Debian package, which the remedy names if the program is missing.
 pub(super) fn check_programs(programs: &[(&str, &str)]) -> Finding {
-    let mut dirs: Vec<PathBuf> =
-        env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
-    dirs.extend(env::current_exe().map(|own| files::parent(&own).to_owned()));
-
     let (missing, packages): (Vec<&str>, Vec<&str>) = programs
         .iter()
         .copied()
-        .filter(|(program, _)| !dirs.iter().any(|dir| dir.join(program).is_file()))
+        .filter(|(program, _)| dujiang_service::programs::find(program).is_none())
         .unzip();
 
     if missing.is_empty() {

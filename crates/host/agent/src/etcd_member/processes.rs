@@ -3,17 +3,17 @@
 //! No supervisor restarts etcd with its earlier arguments: without its data, it would found a second cluster, or vote
 //! without its log. The reconciler decides on every start.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{env, io};
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::host::etcd_member::EtcdMember;
 use dujiang_api::resource::STORE_BYTES_MAX;
 use dujiang_pki::{AllowedPeers, EtcdFiles, Role};
-use dujiang_service::files;
 use dujiang_service::process::{self, Priority, Process, ProcessSupervisor, Spec};
+use dujiang_service::{files, programs};
 use tokio::time::Instant;
 
 use super::directory::MemberDir;
@@ -41,15 +41,9 @@ const HISTORY_RETENTION: &str = "10m";
 
 /// Finds etcd beside the current executable, or in `PATH`.
 pub fn etcd_program() -> io::Result<PathBuf> {
-    let own = env::current_exe()?;
-    let path = env::var_os("PATH").unwrap_or_default();
     let missing = "etcd is not in PATH; install it with `apt-get install etcd-server`";
 
-    std::iter::once(files::parent(&own).to_owned())
-        .chain(env::split_paths(&path))
-        .map(|dir| dir.join(ETCD))
-        .find(|program| program.is_absolute() && program.is_file())
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))
+    programs::find(ETCD).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))
 }
 
 /// The URL at which the etcd member on `host` communicates with the other members of its cluster.

@@ -1,7 +1,7 @@
 //! The rules for a whole platform, which no single write can check: its control plane, slot coverage and files on this host.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::SystemTime;
 
 use dujiang_access::Policies;
@@ -10,10 +10,10 @@ use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_service::programs;
 use dujiang_types::FieldError;
 use dujiang_types::ids::SLOT_COUNT;
 use jiff::Timestamp;
-use nix::unistd::{AccessFlags, access};
 use serde_json::Value;
 
 use super::model::{CertificateError, ControlPlane, MEMBERS_MIN, Manifest, read_certificate};
@@ -372,11 +372,5 @@ fn check_console_certificate(file: &Path, checks: Checks) -> Result<(), Certific
 /// Whether `command` names an executable file, looked up as agents do: an absolute path, or a name next to `dujiang` or
 /// in `PATH`. A relative path is rejected, because agents have another working directory.
 fn is_executable(command: &str) -> bool {
-    let can_execute = |path: PathBuf| path.is_file() && access(&path, AccessFlags::X_OK).is_ok();
-    if command.contains('/') {
-        return command.starts_with('/') && can_execute(command.into());
-    }
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::current_exe().is_ok_and(|exe| can_execute(exe.with_file_name(command)))
-        || std::env::split_paths(&search_path).any(|dir| can_execute(dir.join(command)))
+    (command.starts_with('/') || !command.contains('/')) && programs::find(command).is_some()
 }

@@ -1,11 +1,10 @@
 //! The Debian packages that the example needs, and the command that installs the missing ones.
 
-use std::env;
 use std::process::{Command, Stdio};
 
 use dujiang_postgres::Installation;
 use dujiang_postgres::backup::pgbackrest_program;
-use dujiang_service::files;
+use dujiang_service::programs;
 use dujiang_types::Failure;
 
 /// The interpreter of the mobile bank and of the demonstration.
@@ -48,8 +47,8 @@ impl Package {
     fn is_installed(&self) -> bool {
         match self.probe {
             Probe::Postgres => Installation::find().is_ok(),
-            Probe::PgBackRest => has_program(&pgbackrest_program()),
-            Probe::Program(names) => names.iter().copied().any(has_program),
+            Probe::PgBackRest => programs::find(&pgbackrest_program()).is_some(),
+            Probe::Program(names) => names.iter().any(|name| programs::find(name).is_some()),
             Probe::PythonModule(module) => has_python_module(module),
         }
     }
@@ -114,13 +113,6 @@ fn install_command(packages: &[Package]) -> String {
     }
 }
 
-fn has_program(name: &str) -> bool {
-    let beside = env::current_exe().map(|own| files::parent(&own).to_owned());
-    let path = env::var_os("PATH").unwrap_or_default();
-    let mut dirs = env::split_paths(&path).chain(beside);
-    dirs.any(|dir| dir.join(name).is_file())
-}
-
 /// Looks the module up without importing it, because the imports would take a second.
 fn has_python_module(module: &str) -> bool {
     const SCRIPT: &str =
@@ -150,7 +142,6 @@ mod tests {
 
     #[test]
     fn tells_present_from_missing() {
-        assert!(has_program("sh") && !has_program("no-such-engine"));
         assert!(has_python_module("json") && !has_python_module("no_such_module"));
     }
 
