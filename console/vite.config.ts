@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { svelte } from '@sveltejs/vite-plugin-svelte';
 import { type Plugin, defineConfig } from 'vite';
-import { runbooks } from './runbook-plugin';
+import { runbooks } from './runbook-plugin.ts';
 
 /** The running platform to which the development server proxies API requests. */
 const backend = process.env['DUJIANG_CONSOLE'] ?? 'http://127.0.1.1:7080';
@@ -26,6 +26,8 @@ export default defineConfig({
     target: ['chrome99', 'edge99', 'firefox101', 'safari16.4'],
     // The Content Security Policy forbids inline assets.
     assetsInlineLimit: 0,
+    // The Chinese catalog of the server's messages is one chunk, which is loaded on demand.
+    chunkSizeWarningLimit: 1000,
     reportCompressedSize: false,
     modulePreload: { polyfill: false },
   },

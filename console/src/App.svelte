@@ -69,7 +69,7 @@
     <div>
       <TopBar />
       <ConnectionBanner />
-      <main id="content" tabindex="-1" class:stale={live.connection === 'disconnected'}>
+      <main id="content" tabindex="-1" class={{ stale: live.connection === 'disconnected' }}>
         {#if showsOverview}
           <OverviewPage />
         {:else}

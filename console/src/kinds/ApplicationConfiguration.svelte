@@ -48,9 +48,9 @@
 
 <ErrorMessage problem={settings.problem} />
 {#if application && settings.value}
-  {@const [config, secret, shared, sharedSecret] = settings.value}
-  {@const template = { metadata: { name: application.metadata.name, scope: application.metadata.scope ?? '' } }}
-  {@const editsVariables = isEditable('applications', 'env', application)}
+  {const [config, secret, shared, sharedSecret] = $derived(settings.value)}
+  {const template = $derived({ metadata: { name: application.metadata.name, scope: application.metadata.scope ?? '' } })}
+  {const editsVariables = $derived(isEditable('applications', 'env', application))}
   <Section title={text.title}>
     {#snippet aside()}
       <div class="toolbar"><EditButton label={text.edit} plural="configs" resource={config ?? undefined} only={['values']} {template} {onsaved} /></div>
@@ -58,7 +58,7 @@
     {@render entries(text.title, text.note, config?.spec.values)}
   </Section>
   {#if !application.spec.sdk}
-    {@const metadata = { ...template.metadata, name: SHARED_CONFIG }}
+    {const metadata = $derived({ ...template.metadata, name: SHARED_CONFIG })}
     <ConfigDocuments config={config ?? undefined} metadata={template.metadata} {onsaved} />
     <ConfigDocuments config={shared ?? undefined} {metadata} {onsaved}>
       <EditButton label={text.editSharedSecrets} plural="secrets" resource={sharedSecret ?? undefined} only={['secrets']} template={{ metadata }} {onsaved} />

@@ -19,7 +19,7 @@
 <Section title={fields.status}>
   <Table label={fields.status} {columns} items={Object.entries(feed.status.units ?? {})}>
     {#snippet row([unit, report])}
-      {@const state = report.state ?? 'Unknown'}
+      {const state = $derived(report.state ?? 'Unknown')}
       <th class="nowrap">{unit}</th>
       <td><StatusLabel tone={TONES[state]}>{text.states[state]}</StatusLabel></td>
       <td class="number">{formatMetric(report.lag_s, 'number')}</td>

@@ -75,7 +75,7 @@
   {#if backups.length}
     <Table label={t().diskBackups.title} columns={[t().fields.name, t().fields.status, t().fields.backed_up, t().diskBackups.restore]} items={backups}>
       {#snippet row(backup)}
-        {@const health = healthOf({ resource: backup })}
+        {const health = $derived(healthOf({ resource: backup }))}
         <th class="nowrap"><a href={pathTo('diskbackups', idOf(backup.metadata))}>{backup.metadata.name}</a></th>
         <td>{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}</td>
         <td>{backup.status.backed_up_at ? formatTime(backup.status.backed_up_at) : '–'}</td>

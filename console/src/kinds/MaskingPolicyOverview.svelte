@@ -36,7 +36,7 @@
 
 <ErrorMessage problem={coverage.problem} />
 {#if coverage.value}
-  {@const problems = coverage.value.problems}
+  {const problems = $derived(coverage.value.problems)}
   {#if problems.length}
     <p><StatusLabel tone="critical">{text.refused} {problems.length}</StatusLabel></p>
     <ul>

@@ -43,7 +43,7 @@
 
 <ErrorMessage problem={metrics.problem ?? all.problem} />
 {#if metrics.value}
-  {@const { deployments, lead_time_s, failure_percent, recovery_s } = metrics.value}
+  {const { deployments, lead_time_s, failure_percent, recovery_s } = $derived(metrics.value)}
   <Section title={text.dora}>
     <Properties
       items={[
@@ -58,15 +58,15 @@
 <Section title={text.stages}>
   <Table label={text.stages} columns={[text.stage, t().fields.application, text.release, text.previous, text.rollout, text.heldBy]} items={stages}>
     {#snippet row(stage)}
-      {@const rollout = lastRollout(stage.name)}
-      {@const state = status.stages?.[stage.name]}
+      {const rollout = $derived(lastRollout(stage.name))}
+      {const state = $derived(status.stages?.[stage.name])}
       <td>{stage.name}</td>
       <td><a href={pathTo('applications', stage.application)}>{withNames(stage.application)}</a></td>
       <td>{withNames(live.applications[stage.application]?.spec.release?.name ?? '–')}</td>
       <td>{withNames(state?.previous ?? '–')}</td>
       <td>
         {#if rollout}
-          {@const shown = displayState(rollout)}
+          {const shown = $derived(displayState(rollout))}
           <a href={pathTo('operations', rollout.metadata.name)}>{withNames(String(rollout.spec.params['release']))}</a>
           <StatusLabel tone={stateTone(shown)}>{t().states[shown]}</StatusLabel>
         {:else}–{/if}
@@ -81,7 +81,7 @@
   {/snippet}
   <Table label={text.releases} columns={[text.release, text.commit, { numeric: text.tests }, ...stages.map((it) => it.name)]} items={releases}>
     {#snippet row({ metadata, spec, status: { stages: records, drills } })}
-      {@const release = idOf(metadata)}
+      {const release = $derived(idOf(metadata))}
       <td><a href={pathTo('releases', release)}>{metadata.name}</a></td>
       <td>
         <code>{spec.provenance.commit.slice(0, 12)}</code>
@@ -90,15 +90,15 @@
       </td>
       <td class="number">{spec.tests.passed}</td>
       {#each stages as { name: stage, recovery_drill: required }, index (stage)}
-        {@const outcome = records[stage]?.outcome}
-        {@const drill = drills?.[stage]}
+        {const outcome = $derived(records[stage]?.outcome)}
+        {const drill = $derived(drills?.[stage])}
         <td>
           {#if outcome}<StatusLabel tone={TONES[outcome]}>{text.outcomes[outcome]}</StatusLabel>
           {:else if index === 0 || records[stages[index - 1]!.name]?.outcome === 'verified'}
             <WorkflowButton type="rollout" params={{ release, stage }} subject="{release} → {stage}" permission="releases.promote" />
           {:else}–{/if}
           {#if drill}
-            {@const isOutdated = required && (required.load !== drill.commands.load || required.check !== drill.commands.check)}
+            {const isOutdated = $derived(required && (required.load !== drill.commands.load || required.check !== drill.commands.check))}
             <a href={pathTo('operations', drill.report)}>
               {#if !drill.passed}<StatusLabel tone="critical">{text.drill.failed}</StatusLabel>
               {:else if isOutdated}<StatusLabel tone="warning">{text.drill.outdated}</StatusLabel>

@@ -46,7 +46,7 @@
 
 <Table {label} {columns} items={items.slice(0, rows)} key={({ resource }) => `${resource.kind}/${idOf(resource.metadata)}`}>
   {#snippet row({ resource, health })}
-    {@const plural = discovery.find(resource.kind)?.plural}
+    {const plural = $derived(discovery.find(resource.kind)?.plural)}
     <th class="nowrap"><a href={plural && pathTo(plural, idOf(resource.metadata))}>{resource.metadata.name}</a></th>
     <td><span class="tag">{pageTitle(plural ?? '')}</span></td>
     <td>{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}</td>

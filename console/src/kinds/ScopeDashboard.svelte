@@ -70,7 +70,7 @@
 <div class="split">
   <Section title={t().nav.workloads}>
     {#if machines}
-      {@const resources = inScope([...Object.values(live.applications), ...machines, ...live.units])}
+      {const resources = $derived(inScope([...Object.values(live.applications), ...machines, ...live.units]))}
       <ResourceTable label={t().nav.workloads} {resources} rows={MAX_ROWS} showsScope />
     {:else if !provisioned.problem}
       <Loading />
@@ -92,7 +92,7 @@
     </Section>
     <div class="stack">
       <Section title={t().billing.breakdown}>
-        {@const items = Object.entries(report.scopes).sort(([, a], [, b]) => compareAmounts(b, a))}
+        {const items = $derived(Object.entries(report.scopes).sort(([, a], [, b]) => compareAmounts(b, a)))}
         <Table label={t().billing.breakdown} columns={[t().billing.item, { numeric: t().billing.monthToDate }]} {items}>
           {#snippet row([path, amount])}
             <td class="path">{costLabel(path)}</td>
@@ -101,7 +101,7 @@
         </Table>
       </Section>
       {#if definition.kind === 'Tenant' && invoices.value}
-        {@const items = (invoices.value as Invoice[]).slice(-MAX_INVOICES).reverse()}
+        {const items = $derived((invoices.value as Invoice[]).slice(-MAX_INVOICES).reverse())}
         <Section title={t().nav.invoices}>
           {#snippet aside()}<a href="/invoices">{t().viewAll}</a>{/snippet}
           <Table label={t().nav.invoices} columns={[fields.month, { numeric: fields.total }]} {items}>

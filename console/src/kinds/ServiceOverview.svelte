@@ -47,7 +47,7 @@
 <Section title={fields.conditions}>
   <Table label={fields.conditions} columns={[fields.type, fields.status, fields.reason, fields.since]} items={conditions}>
     {#snippet row(condition)}
-      {@const [cause, ...logs] = condition.reason.split('\n')}
+      {const [cause, ...logs] = $derived(condition.reason.split('\n'))}
       <th class="nowrap">{translate(values, condition.type)}</th>
       <td class="nowrap"><StatusLabel tone={conditionTone(condition)}>{translate(values, condition.status)}</StatusLabel></td>
       <td class="reason">{serverText(cause)}{#if logs.length > 0}<pre lang="en">{logs.join('\n')}</pre>{/if}</td>
@@ -58,7 +58,7 @@
 <Section title={fields.members}>
   <Table label={fields.members} columns={[fields.name, fields.dc, fields.state, fields.reason, fields.actions]} items={members} key={({ name }) => name}>
     {#snippet row(member)}
-      {@const params = { application: id, dc: member.dc }}
+      {const params = $derived({ application: id, dc: member.dc })}
       <th class="nowrap">{member.name}</th>
       <td class="nowrap">{member.dc}</td>
       <td class="nowrap"><StatusLabel tone={memberTone(member)}>{translate(values, member.state)}</StatusLabel></td>

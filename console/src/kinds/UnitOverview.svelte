@@ -27,7 +27,7 @@
 </script>
 
 {#if live.status && view}
-  {@const notices = collectNotices({ ...live.status, units: { [name]: view } }, [])}
+  {const notices = $derived(collectNotices({ ...live.status, units: { [name]: view } }, []))}
   <NoticeList notices={notices.filter(({ scope }) => scope !== undefined)} />
   {#if !session.isTenantUser}<Topology status={live.status} units={[name]} />{/if}
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>

@@ -44,7 +44,7 @@
   <Section title={text.cutover}>
     <Table label={text.cutover} columns={[text.operation, t().fields.state, text.step, text.pause, text.breaks]} items={[latest.value]}>
       {#snippet row(operation)}
-        {@const state = displayState(operation)}
+        {const state = $derived(displayState(operation))}
         <td><a href={pathTo('operations', operation.metadata.name)}>{operation.metadata.name}</a></td>
         <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
         <td>{operation.status.step?.name ?? '–'} {progress?.activity}</td>
@@ -68,7 +68,7 @@
   </Section>
 {/if}
 {#if progress?.reconciliation.totals.length}
-  {@const { counts, totals } = progress.reconciliation}
+  {const { counts, totals } = $derived(progress.reconciliation)}
   <Section title={text.records}>
     <Table label={text.records} columns={[t().fields.type, { numeric: text.read }, { numeric: text.loaded }, { numeric: text.missing }]} items={Object.entries(counts)}>
       {#snippet row([type, [read, loaded]])}

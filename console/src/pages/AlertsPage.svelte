@@ -34,8 +34,8 @@
 </script>
 
 {#snippet actions(rule: Rule, alert?: Alert)}
-  {@const runbook = runbookOf((alert ?? rule).annotations, runbookNames)}
-  {@const labels = { alertname: rule.name, ...(alert && identifyingLabels(alert)) }}
+  {const runbook = $derived(runbookOf((alert ?? rule).annotations, runbookNames))}
+  {const labels = $derived({ alertname: rule.name, ...(alert && identifyingLabels(alert)) })}
   {#if runbook && 'href' in runbook}
     <a href={runbook.href} target="_blank" rel="noreferrer">{text.runbook}</a>
   {:else if runbook}
@@ -47,8 +47,8 @@
 {#snippet list(items: ActiveAlert[])}
   <ul class="item-list">
     {#each items as { rule, alert, tone } (JSON.stringify(alert.labels))}
-      {@const silence = alerts.silenceOf(alert)}
-      {@const { unit = '', dc = '', target_dc = dc } = alert.labels}
+      {const silence = $derived(alerts.silenceOf(alert))}
+      {const { unit = '', dc = '', target_dc = dc } = $derived(alert.labels)}
       <li>
         <div>
           <StatusLabel tone={alert.labels['severity'] === 'heartbeat' ? 'ok' : tone}><span>{serverText(alert.annotations['summary'] ?? rule.name)}</span></StatusLabel>

@@ -37,12 +37,12 @@
     {/snippet}
   </Table>
   {#each pools as pool (pool.metadata.name)}
-    {@const { metadata, spec, status } = pool}
-    {@const observed = isObserved(pool)}
+    {const { metadata, spec, status } = $derived(pool)}
+    {const observed = $derived(isObserved(pool))}
     <Section title={metadata.name} href={pathTo('pools', metadata.name)}>
       {#snippet aside()}<span class="muted">{spec.zone} · {spec.data_center}</span>{/snippet}
       {#if !observed}
-        {@const ready = readyCondition(status)}
+        {const ready = $derived(readyCondition(status))}
         <p class="subtitle">
           <StatusLabel tone={ready?.status === 'False' ? 'critical' : 'warning'}>{t().capacity.unknown}</StatusLabel>
           <span>{serverText(ready?.reason)}</span>

@@ -43,9 +43,9 @@
       {#snippet row(from)}
         <th class="nowrap" scope="row">{from}</th>
         {#each destinations as to (to)}
-          {@const allowing = rulesBetween(rules, level, from, to)}
-          {@const internal = level === 'environments' && from === to}
-          <td class="nowrap" class:allowed={internal || allowing.length > 0}>
+          {const allowing = $derived(rulesBetween(rules, level, from, to))}
+          {const internal = $derived(level === 'environments' && from === to)}
+          <td class={['nowrap', { allowed: internal || allowing.length > 0 }]}>
             {#each internal ? [] : allowing as { metadata, spec } (idOf(metadata))}
               <p>
                 <a href={pathTo('flowrules', idOf(metadata))} title="{spec.from} → {spec.to}: {spec.reason}">
@@ -54,7 +54,7 @@
                 </a>
               </p>
             {:else}
-              <span class:muted={!internal}>{t().flows[internal ? 'allowed' : from === to ? 'withinEnvironment' : 'denied']}</span>
+              <span class={{ muted: !internal }}>{t().flows[internal ? 'allowed' : from === to ? 'withinEnvironment' : 'denied']}</span>
             {/each}
           </td>
         {/each}
@@ -67,8 +67,8 @@
 <p class="subtitle">{t().flows.description}</p>
 <ErrorMessage problem={query.problem} />
 {#if query.value}
-  {@const shown = matching.slice(0, MAX_ENVIRONMENTS)}
-  {@const sources = rules.filter((rule) => shown.includes(endOf(rule, 'to'))).map((rule) => endOf(rule, 'from'))}
+  {const shown = $derived(matching.slice(0, MAX_ENVIRONMENTS))}
+  {const sources = $derived(rules.filter((rule) => shown.includes(endOf(rule, 'to'))).map((rule) => endOf(rule, 'from')))}
   <Section title={t().flows.checkTitle}>
     <form class="inline-form" onsubmit={check} oninput={() => verdict.reset()}>
       {#each ['from', 'to'] as const as end (end)}
@@ -87,7 +87,7 @@
     <div class="more" role="status">
       <ErrorMessage problem={verdict.problem} />
       {#if verdict.value}
-        {@const { allowed, reason, enforced, addresses } = verdict.value}
+        {const { allowed, reason, enforced, addresses } = $derived(verdict.value)}
         <p><StatusLabel tone={allowed ? 'ok' : 'critical'}>{t().flows[allowed ? 'allowed' : 'denied']}</StatusLabel></p>
         <p>{serverText(reason)}</p>
         {#if addresses?.length}<p>{t().flows.connectTo} <code>{addresses.join(',')}</code></p>{/if}

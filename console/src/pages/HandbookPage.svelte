@@ -35,7 +35,7 @@
 <ErrorMessage problem={all.problem} />
 {#if !all.value && !all.problem}<Loading />{/if}
 {#each Object.keys(text.categories) as StandardCategory[] as category (category)}
-  {@const chapter = standards.filter((it) => it.category === category)}
+  {const chapter = $derived(standards.filter((it) => it.category === category))}
   {#if chapter.length > 0}
     <Section title={text.categories[category]}>
       {#each chapter as { id, title, level, enforcement = 'audit', scope, zones = [], version, rationale, remedy, rule, examples } (id)}

@@ -22,7 +22,7 @@
 </script>
 
 {#if instance}
-  {@const { state, report } = instance}
+  {const { state, report } = $derived(instance)}
   <h1>{t().resources.located(withNames(name), dc)}</h1>
   <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
   <Properties

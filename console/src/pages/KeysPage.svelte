@@ -28,7 +28,7 @@
   {#if keys.value.rotation}<p><a href={pathTo('operations', keys.value.rotation)}>{text.follow}</a></p>{/if}
   <Table label={t().nav.keys} {columns} items={keys.value.items}>
     {#snippet row({ name, versions, rotation_due })}
-      {@const active = versions.find(({ state }) => state === 'active')}
+      {const active = $derived(versions.find(({ state }) => state === 'active'))}
       <td>{name}</td>
       <td>{text.purposes[name]}</td>
       <td>{active?.number}</td>

@@ -52,9 +52,10 @@
 </script>
 
 {#if operation}
-  {@const { spec, status } = operation}
-  {@const state = displayState(operation)}
-  {@const { kind = '', name = '' } = spec.target ?? {}}
+  {const { spec, status } = $derived(operation)}
+  {const state = $derived(displayState(operation))}
+  {const kind = $derived(spec.target?.kind ?? '')}
+  {const name = $derived(spec.target?.name ?? '')}
   <div class="page-header">
     <div>
       <h1>{operationTitle(operation)}</h1>

@@ -69,8 +69,8 @@
 </script>
 
 {#if status}
-  {@const headline = headlineOf(status)}
-  {@const hiddenUnits = Object.keys(status.units).length - units.length}
+  {const headline = $derived(headlineOf(status))}
+  {const hiddenUnits = $derived(Object.keys(status.units).length - units.length)}
   <div class="page-header">
     <div class="headline">
       <h1>
@@ -84,11 +84,11 @@
   </div>
   {#if cloud.problem && !stale}<ErrorMessage problem={cloud.problem} />{/if}
   {#if drill}
-    {@const { name } = drill.metadata}
+    {const { name } = $derived(drill.metadata)}
     {#key name}<DrillPanel operation={drill} onclose={() => closeDrill(name)} />{/key}
   {/if}
   <div class="sections">
-    <div class:last={isWatchingDrill}><Attention extra={poolNotices(cloud.value?.pools ?? [])} /></div>
+    <div class={{ last: isWatchingDrill }}><Attention extra={poolNotices(cloud.value?.pools ?? [])} /></div>
     <KeyMetrics />
     <div>
       <Topology {status} {units} poweredOff={drill && poweredOffBy(drill)} />

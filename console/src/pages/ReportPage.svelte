@@ -57,16 +57,16 @@
 {#if query.problem}
   <ErrorMessage problem={query.problem} />
 {:else if query.value}
-  {@const { status, summary, notes = [], tables = [], generatedAt } = query.value}
+  {const { status, summary, notes = [], tables = [], generatedAt } = $derived(query.value)}
   <h2><StatusLabel tone={TONES[status]}>{localize(summary)}</StatusLabel></h2>
   <p class="subtitle">{t().connection.asOf(formatTime(generatedAt))}</p>
   {#each notes as note, index (index)}<p>{localize(note)}</p>{/each}
   {#each tables as { title, columns, rows, footer = [] }, index (index)}
-    {@const headings = columns.map((column) => (column.numeric ? { numeric: localize(column.title) } : localize(column.title)))}
+    {const headings = $derived(columns.map((column) => (column.numeric ? { numeric: localize(column.title) } : localize(column.title))))}
     <Section title={localize(title)}>
       <Table label={localize(title)} columns={headings} items={rows} {footer}>
         {#snippet row(cells)}
-          {#each cells as cell, column (column)}<td class:number={columns[column]?.numeric}>{localize(cell)}</td>{/each}
+          {#each cells as cell, column (column)}<td class={{ number: columns[column]?.numeric }}>{localize(cell)}</td>{/each}
         {/snippet}
       </Table>
     </Section>

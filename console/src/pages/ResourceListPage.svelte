@@ -76,12 +76,12 @@
 </div>
 <ErrorMessage problem={query.problem} />
 {#if rows}
-  {@const hasStatus = rows.some(healthOf)}
-  {@const columns = ['name', ...(isScoped ? ['scope'] : []), ...(hasStatus ? ['status'] : []), ...columnsOf(kind)].map((field) => translate(t().fields, field))}
+  {const hasStatus = $derived(rows.some(healthOf))}
+  {const columns = $derived(['name', ...(isScoped ? ['scope'] : []), ...(hasStatus ? ['status'] : []), ...columnsOf(kind)].map((field) => translate(t().fields, field)))}
   <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
   <Table label={title} {columns} items={filter ? rows.filter(matches) : rows} key={({ name }) => name}>
     {#snippet row(item)}
-      {@const health = healthOf(item)}
+      {const health = $derived(healthOf(item))}
       <th class="nowrap"><a href={pathTo(plural, item.name)}>{withNames(item.name)}</a></th>
       {#if isScoped}<td class="scope muted">{item.resource?.metadata.scope ?? '–'}</td>{/if}
       {#if hasStatus}

@@ -63,7 +63,7 @@
 
 <p class="breadcrumbs muted">
   {#each lineage(resource?.metadata.scope ?? '') as path (path)}
-    {@const metadata = scopes.definitions.get(path)?.metadata}
+    {const metadata = $derived(scopes.definitions.get(path)?.metadata)}
     <a href={metadata && pathTo(`${levelOf(path)}s`, idOf(metadata))}>{path.split('/').at(-1)}</a> <span aria-hidden="true">/</span>
   {/each}
   <a href={pathTo(plural)}>{pageTitle(plural)}</a>

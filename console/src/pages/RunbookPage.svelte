@@ -10,7 +10,7 @@
 {#await loadRunbooks()}
   <Loading />
 {:then { runbooks }}
-  {@const text = runbooks[language.current].get(name)}
+  {const text = $derived(runbooks[language.current].get(name))}
   {#if text}
     <!-- The HTML is generated at build time and contains no user input. -->
     <article>{@html text}</article>

@@ -36,15 +36,15 @@
   <div class="marks">
     <Table label={t().nav.scorecards} columns={[text.team, text.score, text.outcomes, text.trend, ...categories.map((it) => text.categories[it])]} items={teams}>
       {#snippet row([team, card])}
-        {@const days = Object.entries(card.trend).slice(-TREND.days)}
-        {@const step = TREND.width / TREND.days}
+        {const days = $derived(Object.entries(card.trend).slice(-TREND.days))}
+        {const step = $derived(TREND.width / TREND.days)}
         <td>{team}</td>
         <td>{@render mark(card.total)}</td>
         <td>{card.total.passed} / {card.total.failed} / {card.total.not_examined}</td>
         <td>
           <svg width={TREND.width} height={TREND.height} role="img" aria-label="{text.trend}: {days.map(([, it]) => `${percent(it)}%`).join(', ')}">
             {#each days as [day, score], index (day)}
-              {@const height = Math.max(1, (TREND.height * percent(score)) / 100)}
+              {const height = $derived(Math.max(1, (TREND.height * percent(score)) / 100))}
               <rect x={index * step} y={TREND.height - height} width={step - 1} {height}><title>{day}: {percent(score)}%</title></rect>
             {/each}
           </svg>

@@ -106,7 +106,7 @@
         <div><button class="primary" disabled={mutation.busy}>{t().signIn.title}</button></div>
       </form>
       {#if provider}
-        {@const redirect = provider}
+        {const redirect = $derived(provider)}
         <div><button type="button" onclick={() => session.startOidc(redirect, tenant)}>{t().signIn.oidc(provider.provider)}</button></div>
       {/if}
     {/if}

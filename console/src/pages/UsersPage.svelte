@@ -31,7 +31,7 @@
 </div>
 <ErrorMessage problem={users.problem} />
 {#if users.value}
-  {@const columns = [t().signIn.user, t().users.display, t().users.roles, t().fields.status, t().fields.created_at, t().fields.actions]}
+  {const columns = $derived([t().signIn.user, t().users.display, t().users.roles, t().fields.status, t().fields.created_at, t().fields.actions])}
   <Table label={t().nav.users} {columns} items={users.value.items}>
     {#snippet row(user)}
       <th class="nowrap">{user.name}</th>

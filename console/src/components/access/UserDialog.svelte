@@ -25,6 +25,10 @@
   const withScope = (role: string) => (tenantRoles.includes(role) && tenantScope.trim() ? `${role}@${tenantScope.trim()}` : role);
   const grants = $derived([...globalRoles.map(withScope), ...parseGrants(scopedRoles)]);
 
+  function grant(role: string, isGranted: boolean) {
+    globalRoles = isGranted ? [...globalRoles, role] : globalRoles.filter((other) => other !== role);
+  }
+
   function showResult(response: User | OperationResponse) {
     if ('spec' in response) pending = response;
     else password = response.one_time_password ?? '';
@@ -64,7 +68,7 @@
     <legend>{t().users.roles}</legend>
     {#each Object.entries(t().roles) as [role, label] (role)}
       <label>
-        <input type="checkbox" value={role} bind:group={globalRoles} />
+        <input type="checkbox" value={role} bind:checked={() => globalRoles.includes(role), (isGranted) => grant(role, isGranted)} />
         {label} <span class="muted">{translate(t().roleDescriptions, role)}</span>
       </label>
     {/each}

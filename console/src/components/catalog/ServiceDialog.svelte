@@ -87,8 +87,8 @@
     <p>{text.usage} <code>{usesLine(name || '…', className)}</code></p>
   {/if}
   {#if selected}
-    {@const { versions, memory_mib, members, parameters = {} } = selected.spec}
-    {@const volumeMin = original?.spec.volume_mib ?? members.volume_mib}
+    {const { versions, memory_mib, members, parameters = {} } = $derived(selected.spec)}
+    {const volumeMin = $derived(original?.spec.volume_mib ?? members.volume_mib)}
     <details open={!!original}>
       <summary>{text.settings}</summary>
       <label>

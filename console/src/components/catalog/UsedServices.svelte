@@ -28,8 +28,8 @@
   <Section title={text.used}>
     <Table label={text.used} columns={[fields.name, fields.class, text.binding, fields.env]} items={names}>
       {#snippet row(name)}
-        {@const binding = bindings[name]}
-        {@const href = pageOf(name)}
+        {const binding = $derived(bindings[name])}
+        {const href = $derived(pageOf(name))}
         <th class="nowrap">{#if href}<a {href}>{name}</a>{:else}{name}{/if}</th>
         <td>{uses[name] ?? '–'}</td>
         <td>

@@ -31,10 +31,10 @@
   items={offers}
 >
   {#snippet row({ zone, flavor, first })}
-    {@const spec = flavors.find(({ metadata }) => metadata.name === flavor)?.spec}
-    {@const price = estimates.value?.[flavor]}
+    {const spec = $derived(flavors.find(({ metadata }) => metadata.name === flavor)?.spec)}
+    {const price = $derived(estimates.value?.[flavor])}
     {#if first}
-      {@const rowspan = zone.spec.flavors?.length}
+      {const rowspan = $derived(zone.spec.flavors?.length)}
       <th {rowspan}
         >{zone.metadata.name}
         {#if zone.spec.approval}<span class="small muted">{fields.approval}</span>{/if}</th

@@ -31,7 +31,7 @@
   {t().fields.flavor}
   <select required bind:value>
     {#each offered as { metadata: { name }, spec } (name)}
-      {@const problem = refused?.get(name)}
+      {const problem = $derived(refused?.get(name))}
       <option value={name} disabled={!!problem}>
         {[name, t().cloud.size(spec), problem && (t().problems[problem.code] ?? serverText(problem.title))].filter(Boolean).join(' · ')}
       </option>

@@ -14,7 +14,7 @@
   {#if full || limit === null}<StatusLabel tone="warning">{label}</StatusLabel>{:else}{label}{/if}
 </span>
 {#if limit != null}
-  <div class="track" aria-hidden="true"><div class:full style:width="{Math.min(100, (100 * used) / limit || 0)}%"></div></div>
+  <div class="track" aria-hidden="true"><div class={{ full }} style:width="{Math.min(100, (100 * used) / limit || 0)}%"></div></div>
 {/if}
 
 <style>

@@ -17,7 +17,7 @@
 
 <dl>
   {#if report}
-    {@const { total, currency } = report}
+    {const { total, currency } = $derived(report)}
     <div class="card cost">
       <dt class="muted">{t().billing[budget ? 'againstBudget' : 'monthToDate']}</dt>
       <dd>
@@ -30,7 +30,7 @@
     </div>
   {/if}
   {#each new Set([...DIMENSIONS, 'machines', ...Object.keys(quota)]) as dimension (dimension)}
-    {@const limit = quota[dimension]}
+    {const limit = $derived(quota[dimension])}
     <div class="card">
       <dt class="muted">{translate(t().fields, dimension)}</dt>
       <!-- Without a quota of its own it is not unlimited, because those of the scopes around it apply. -->

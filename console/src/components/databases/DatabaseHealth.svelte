@@ -51,7 +51,7 @@
       <button aria-pressed={selected?.topic === topic} onclick={() => select(topic)}>{translate(text.topics, topic)}</button>
     {/each}
     {#if selected && PERIODS[selected.topic]?.length}
-      {@const { topic, seconds } = selected}
+      {const { topic, seconds } = $derived(selected)}
       <select aria-label={text.period} value={seconds} onchange={(event) => select(topic, Number(event.currentTarget.value))}>
         {#each PERIODS[topic] ?? [] as value (value)}<option {value}>{periodLabel(topic, value)}</option>{/each}
       </select>

@@ -29,7 +29,7 @@
 {#if databases.value}
   <Table label={text.fleet} {columns} {items} key={([name]) => name}>
     {#snippet row([name, view])}
-      {@const summary = summarizeDatabase(view, live.status?.units[name])}
+      {const summary = $derived(summarizeDatabase(view, live.status?.units[name]))}
       <td><a href={pathTo('units', name)}>{live.unitLabel(name)}</a></td>
       <td>{view.slots.join(', ') || t().maintenance.noSlots}</td>
       <td>{summary.versions.join(', ') || '–'}</td>

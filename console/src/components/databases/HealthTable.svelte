@@ -26,7 +26,7 @@
 
 <!-- An interval without measurements has no bar, and an interval with the value zero has a flat bar. -->
 {#snippet chart(values: (number | null)[])}
-  {@const peak = Math.max(...values.map(Number)) || 1}
+  {const peak = $derived(Math.max(...values.map(Number)) || 1)}
   <svg viewBox="0 0 {values.length} 21" preserveAspectRatio="none" role="img" aria-label={text.columns.trend}>
     {#each values as value, index (index)}
       {#if value !== null}<rect x={index} y={20 - (20 * value) / peak} width="0.8" height="21" />{/if}
@@ -38,8 +38,8 @@
   {#snippet row({ unit, values })}
     <td><a href={pathTo('units', unit)}>{live.unitLabel(unit)}</a></td>
     {#each report.columns as { name, format } (name)}
-      {@const value = values[name]}
-      <td class:number={isNumeric(format)} class:statement={name === 'statement'}>
+      {const value = $derived(values[name])}
+      <td class={{ number: isNumeric(format), statement: name === 'statement' }}>
         {#if Array.isArray(value)}{@render chart(value)}
         {:else if typeof value === 'number' && isNumeric(format)}{value < 0 ? '−' : ''}{formatMetric(Math.abs(value), format)}
         {:else if typeof value !== 'string'}–

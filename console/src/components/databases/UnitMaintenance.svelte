@@ -54,7 +54,7 @@
     <p><StatusLabel tone="warning">{link.is_upgrade ? text.awaitsFinalization : text.copying}</StatusLabel> <a href={pathTo('units', link.peer)}>{link.peer}</a></p>
     <ReplicationStatus unit={name} />
   {:else if imported}
-    {@const source = imported.source.database}
+    {const source = $derived(imported.source.database)}
     <p><StatusLabel tone="warning">{text.importStages[imported.stage]}</StatusLabel> <code>{source.address}/{source.name}</code></p>
     <ReplicationStatus unit={name} />
   {:else}

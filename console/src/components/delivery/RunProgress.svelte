@@ -32,7 +32,7 @@
 <Section title={text.steps}>
   <Table label={text.steps} columns={[text.step, t().fields.state, { numeric: t().fields.duration }, { numeric: text.tests }]} items={steps}>
     {#snippet row({ name, duration_ms, tests })}
-      {@const state = duration_ms === null ? operation.status.state : 'succeeded'}
+      {const state = $derived(duration_ms === null ? operation.status.state : 'succeeded')}
       <td>{name}</td>
       <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
       <td class="number">{duration_ms === null ? '–' : t().duration(duration_ms)}</td>

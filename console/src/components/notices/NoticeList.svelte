@@ -48,9 +48,9 @@
     <h2>{t().home.attention} <span class="tag">{ranked.length}</span></h2>
     <ul aria-label={t().overview.warnings}>
       {#each showsAll ? ranked : ranked.slice(0, ROWS_AT_FIRST) as notice (noticeKey(notice))}
-        {@const { tone, subject, scope, detail, next, lossSince } = notice}
-        {@const href = pathOfSubject(notice)}
-        {@const operation = live.operations.find(({ metadata }) => 'operation' in subject && metadata.name === subject.operation)}
+        {const { tone, subject, scope, detail, next, lossSince } = $derived(notice)}
+        {const href = $derived(pathOfSubject(notice))}
+        {const operation = $derived(live.operations.find(({ metadata }) => 'operation' in subject && metadata.name === subject.operation))}
         <li class={tone}>
           <div class="text">
             <StatusLabel {tone}><a {href}>{withNames(subject.name === 'alert' || 'title' in subject ? serverText(t().notice(subject)) : t().notice(subject))}</a></StatusLabel>

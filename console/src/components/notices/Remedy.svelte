@@ -42,21 +42,21 @@
   {:else if subject.name === 'unverified' && subject.isLoss}
     <AcknowledgeLossButton unit={subject.unit} />
   {:else if subject.name === 'replicaError' && subject.dc !== live.status?.units[subject.unit]?.unit.status.home}
-    {@const { unit, dc } = subject}
+    {const { unit, dc } = $derived(subject)}
     <WorkflowButton type="request-rebuild" params={{ unit, dc }} subject={t().resources.located(unit, dc)} permission="units.rebuild" />
   {:else if subject.name === 'storeMember' && subject.state === 'no-data'}
     <WorkflowButton type="repair-member" params={{ host: subject.host }} subject={subject.host} permission="store.repair" />
   {:else if subject.name === 'upgrade' && !isUpgrading}
     <WorkflowButton type="finalize-platform" params={{ version: subject.version }} subject={subject.version} permission="platform.upgrade" />
   {:else if 'application' in subject}
-    {@const { application } = subject}
+    {const { application } = $derived(subject)}
     {#if isPermitted('logs.read', scope)}<a class="button" href={explorePath({ last: '1d', logs: `process=${application}` })}>{t().home.logs}</a>{/if}
     {#if live.instances.some((instance) => instance.application === application && instance.state === 'unready' && !instance.idle)}
       <WorkflowButton type="restart" params={{ application }} subject={application} permission="applications.restart" />
     {/if}
   {:else if 'scope' in subject}
-    {@const resource = scopes.definitions.get(subject.scope)}
-    {@const plural = `${levelOf(subject.scope)}s`}
+    {const resource = $derived(scopes.definitions.get(subject.scope))}
+    {const plural = $derived(`${levelOf(subject.scope)}s`)}
     {#if resource && isPermitted('resources.write', resource.metadata.scope ?? '', plural)}
       <EditButton label={t().home.remedies[subject.name]} {plural} {resource} only={[EDITED_FIELDS[subject.name]]} />
     {:else}

@@ -50,7 +50,7 @@
   />
   <RequestedChanges {operation} />
   {#if status.approval?.data_loss && spec.type !== 'suspend-sync'}
-    {@const { since, lag, reason, to } = status.approval.data_loss}
+    {const { since, lag, reason, to } = $derived(status.approval.data_loss)}
     <h3><StatusLabel tone="critical">{t().approval.dataLoss(to)}</StatusLabel></h3>
     <p><strong>{t().lossBound(since ?? null)}</strong></p>
     <Properties

@@ -25,7 +25,7 @@
 <FormDialog title="{t().workflows[type]} {dc}" effects={t().effects[type]} hasResult={revision > 0} {onsubmit} {onclose}>
   {#snippet result()}
     {#if live.status}
-      {@const { updated, gateways } = routingPropagation(live.status, revision)}
+      {const { updated, gateways } = $derived(routingPropagation(live.status, revision))}
       {t().operations.propagation(updated, gateways)}
     {/if}
   {/snippet}

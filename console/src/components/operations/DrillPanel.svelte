@@ -50,13 +50,13 @@
 </script>
 
 {#snippet figure(label: string, value: string | number | null, isBad = false)}
-  <div class:bad={isBad} role="group" aria-label={label}>
+  <div class={{ bad: isBad }} role="group" aria-label={label}>
     <strong>{value ?? t().values.unknown}</strong>
     <span class="muted">{label}</span>
   </div>
 {/snippet}
 
-<section class="card" class:running={!finished} class:clean={result?.isClean} class:failed={phase === 'failed'} aria-label={text.title}>
+<section class={['card', { running: !finished, clean: result?.isClean, failed: phase === 'failed' }]} aria-label={text.title}>
   <header>
     <h2>{operationTitle(operation)}</h2>
     <StatusLabel tone={stateTone(phase)}>{t().states[phase]}</StatusLabel>

@@ -15,7 +15,7 @@
 
 <ol aria-live="polite">
   {#each events as event, n (n)}
-    <li class:failed={operation.status.state === 'failed' && n === events.length - 1}>
+    <li class={{ failed: operation.status.state === 'failed' && n === events.length - 1 }}>
       <span class="elapsed">{formatOffset(Date.parse(event.at) - start)} s</span>
       <strong>{eventLabel(t().events, event.name)}</strong>
       <span class="muted" style:white-space="pre-wrap">{serverText(event.reason)}</span>

@@ -57,7 +57,7 @@
   {/each}
 
   {#if report.verification}
-    {@const { acknowledged, violations, unknown, lost = 0 } = report.verification}
+    {const { acknowledged, violations, unknown, lost = 0 } = $derived(report.verification)}
     <h3>{text.verification}</h3>
     <StatusLabel tone={violations + lost === 0 ? 'ok' : 'critical'}>{text.result(acknowledged, violations, unknown, lost)}</StatusLabel>
   {/if}
@@ -66,7 +66,7 @@
     <dl>
       {#each report.measurements as { name, value, unit, limit }, index (index)}
         <dt>{serverText(name)}</dt>
-        <dd class:exceeded={limit != null && value > limit}>
+        <dd class={{ exceeded: limit != null && value > limit }}>
           {formatNumber(value)}
           {unit}
           {limit == null ? '' : text.limit(formatNumber(limit))}
@@ -78,7 +78,7 @@
     <h3>{text.rules}</h3>
     <dl>
       {#each report.rules as { name, holds, unknown, detail }, index (index)}
-        {@const title = translate(t().rules, name)}
+        {const title = $derived(translate(t().rules, name))}
         <dt>
           {#if holds == null}{title}{:else}<StatusLabel tone={holds ? 'ok' : 'critical'}>{title}</StatusLabel>{/if}
         </dt>

@@ -56,8 +56,8 @@
 <ActionButton primary label={text.button} permission="operations.create" blocked={!!obstacle && text.obstacles[obstacle]}>
   {#snippet dialog(onclose)}
     {#if target}
-      {@const { dc, units } = target}
-      {@const failover = units.length > 0 ? [t().drill.failover(units)] : []}
+      {const { dc, units } = $derived(target)}
+      {const failover = $derived(units.length > 0 ? [t().drill.failover(units)] : [])}
       <FormDialog
         title={text.button}
         submitLabel={text.confirm(dc)}

@@ -39,7 +39,7 @@
   <fieldset>
     <legend>{t().fields.to}</legend>
     {#each destinations as { dc, failure } (dc)}
-      <label class:muted={failure}>
+      <label class={{ muted: failure }}>
         <input type="radio" name="to" value={dc} disabled={!!failure} bind:group={to} />
         <strong>{dc}</strong>
         {serverText(failure) || t().instances.states.ready}

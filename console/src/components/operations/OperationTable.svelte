@@ -18,7 +18,7 @@
 <div>
   <Table label={t().nav.operations} {columns} items={operationHistory(operations, reports)} key={({ id }) => id}>
     {#snippet row({ id, operation, evidence, startedAt })}
-      {@const state = operation ? displayState(operation) : evidence!.outcome}
+      {const state = $derived(operation ? displayState(operation) : evidence!.outcome)}
       <td><a href={pathTo('operations', id)}>{operation ? operationTitle(operation) : serverText(evidence?.subject)}</a></td>
       <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
       <td>{formatTime(startedAt)}</td>

@@ -39,7 +39,7 @@
   {#snippet result()}
     <p class="subtitle">{t().resources.located(view.unit.metadata.name, dc)}</p>
     {#if check.value?.findings}
-      {@const { test_promotion: test, certificates } = check.value.findings}
+      {const { test_promotion: test, certificates } = $derived(check.value.findings)}
       {#if test?.outcome === 'promoted'}
         <p><StatusLabel tone="ok">{text.promoted(test.promoted_ms)}</StatusLabel></p>
       {:else if test}

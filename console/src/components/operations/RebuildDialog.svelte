@@ -25,7 +25,7 @@
   {onclose}
 >
   {#snippet result()}
-    {@const progress = rebuildProgress(view, request!)}
+    {const progress = $derived(rebuildProgress(view, request!))}
     <p>{t().rebuild[progress]}</p>
     {#if progress === 'failed'}<p>{serverText(view.replicas[dc]?.report?.health?.last_request?.error)}</p>{/if}
   {/snippet}

@@ -33,7 +33,7 @@
   {/snippet}
   <ErrorMessage problem={backingUp.problem ?? query.problem} />
   {#if query.value}
-    {@const { repository, archived_at, backup, conditions } = query.value}
+    {const { repository, archived_at, backup, conditions } = $derived(query.value)}
     <Properties
       items={[
         [text.repository, repository],

@@ -37,10 +37,10 @@
 </script>
 
 {#if kind}
-  {@const label = t().resources.create(translate(t().resources.kinds, kind.kind))}
-  {@const offersBuiltIn = !own && (kind.level === 'platform' || isWithin(BUILT_IN, scope)) && isPermitted('resources.write', BUILT_IN, plural)}
-  {@const owners = [...(offersBuiltIn ? [''] : []), ...writableScopes(kind, scope)]}
-  {@const lacksParent = !scopes.paths.some((path) => levelOf(path) === kind.level && overlaps(path, scope))}
+  {const label = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)))}
+  {const offersBuiltIn = $derived(!own && (kind.level === 'platform' || isWithin(BUILT_IN, scope)) && isPermitted('resources.write', BUILT_IN, plural))}
+  {const owners = $derived([...(offersBuiltIn ? [''] : []), ...writableScopes(kind, scope)])}
+  {const lacksParent = $derived(!scopes.paths.some((path) => levelOf(path) === kind.level && overlaps(path, scope)))}
   <ActionButton
     {label}
     {primary}

@@ -17,12 +17,12 @@
 
 <Table label={t().nav.databases} {columns} {items} key={({ view, dc }) => `${idOf(view.unit.metadata)}/${dc}`}>
   {#snippet row({ view, dc })}
-    {@const unit = idOf(view.unit.metadata)}
-    {@const position = view.replicas[dc]?.report?.position}
-    {@const problem = databaseProblem({ view, dc })}
-    {@const isPrimary = dc === view.unit.status.home}
-    {@const lag = isPrimary ? undefined : view.rpo.lag?.[dc]}
-    {@const tone = databaseTone({ view, dc })}
+    {const unit = $derived(idOf(view.unit.metadata))}
+    {const position = $derived(view.replicas[dc]?.report?.position)}
+    {const problem = $derived(databaseProblem({ view, dc }))}
+    {const isPrimary = $derived(dc === view.unit.status.home)}
+    {const lag = $derived(isPrimary ? undefined : view.rpo.lag?.[dc])}
+    {const tone = $derived(databaseTone({ view, dc }))}
     <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(labelOf(view.unit.metadata), dc)}</a></th>
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>

@@ -44,7 +44,7 @@
 </script>
 
 {#each rows as row, index (row)}
-  {@const isDuplicate = rows.findIndex(({ key }) => key === row.key) < index}
+  {const isDuplicate = $derived(rows.findIndex(({ key }) => key === row.key) < index)}
   <div class="row">
     <input
       {...TEXT}
@@ -61,7 +61,7 @@
       <!-- A password input would drop the line breaks of a private key. -->
       <textarea
         {...TEXT}
-        class:masked
+        class={{ masked }}
         required={masked && !row.stored}
         rows={Math.min(8, String(row.value).split('\n').length)}
         aria-label={t().forms.valueOf(row.key || String(index + 1))}

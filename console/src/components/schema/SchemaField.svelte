@@ -86,7 +86,7 @@
 {/snippet}
 
 {#if schema.properties || schema.items || entry?.type}
-  <fieldset class:invalid>
+  <fieldset class={{ invalid }}>
     {#if label}
       <legend>
         {#if required || !schema.properties}
@@ -101,7 +101,7 @@
       {@render hint()}
     {/if}
     {#if entry?.type}
-      {@const isText = entry.type === 'string'}
+      {const isText = $derived(entry.type === 'string')}
       <MapInput value={fields} masked={!!rule.masked} blank={isText ? '' : initialValue(entry, root)} field={isText ? undefined : entryField} {onchange} />
     {:else if schema.items && choices}
       <div class="toolbar">
@@ -112,7 +112,7 @@
     {:else if schema.items}
       <div class="fields nested">
         {#each items as item, index (`${index}/${items.length}`)}
-          {@const replace = (...next: unknown[]) => onchange([...items.slice(0, index), ...next, ...items.slice(index + 1)])}
+          {const replace = $derived((...next: unknown[]) => onchange([...items.slice(0, index), ...next, ...items.slice(index + 1)]))}
           <div class="item">
             <SchemaField
               schema={element}
@@ -131,7 +131,7 @@
         <p><button type="button" onclick={() => onchange([...items, initialValue(element, root)])}>{t().resources.add}</button></p>
       </div>
     {:else if required || value != null}
-      <div class="fields" class:nested={label}>
+      <div class={['fields', { nested: label }]}>
         {#each schemaFields(schema) as { name, ...field } (name)}
           <SchemaField
             {...field}
@@ -149,7 +149,7 @@
     {/if}
   </fieldset>
 {:else}
-  <div class:invalid>
+  <div class={{ invalid }}>
     <label for={id}>{label}</label>
     {#if choices}
       <select {...attributes} bind:value={() => value ?? '', (next) => onchange(next || undefined)}>
@@ -159,7 +159,7 @@
     {:else if schema.type === 'boolean'}
       <input {...attributes} type="checkbox" required={false} bind:checked={() => !!(value ?? schema.default), onchange} />
     {:else if schema.type === 'integer' || schema.type === 'number'}
-      {@const limits = { min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum, step: schema.type === 'number' ? 'any' : 1 }}
+      {const limits = $derived({ min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum, step: schema.type === 'number' ? 'any' : 1 })}
       <input {...attributes} {...limits} type="number" bind:value={() => value, (next) => onchange(next ?? undefined)} />
     {:else if schema.format === 'date-time'}
       <input

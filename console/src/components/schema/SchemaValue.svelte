@@ -36,7 +36,7 @@
 {:else if isObject(value)}
   <dl>
     {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
-      {@const field = schema.properties?.[name]}
+      {const field = $derived(schema.properties?.[name])}
       <dt class="muted" title={serverText(field?.description)}>{field ? translate(t().fields, name) : name}</dt>
       <dd><SchemaValue value={value[name]} schema={field ?? entrySchema} {root} path="{path}.{name}" /></dd>
     {/each}

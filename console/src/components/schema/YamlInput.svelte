@@ -26,7 +26,7 @@
 
 <YamlLibrary>
   {#snippet children({ parse, stringify })}
-    {@const text = typedText ?? stringify(initialValue, { aliasDuplicateObjects: false }) ?? ''}
+    {const text = $derived(typedText ?? stringify(initialValue, { aliasDuplicateObjects: false }) ?? '')}
     <textarea
       {...attributes}
       rows={Math.min(24, text.split('\n').length)}

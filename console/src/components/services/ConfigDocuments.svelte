@@ -29,7 +29,7 @@
   <p class="muted">{isShared ? text.sharedDocumentsNote : text.documentsNote}</p>
   <Table label={title} columns={[text.group, text.dataId, fields.actions]} items={Object.entries(owner.config?.spec.documents ?? {})} key={([key]) => key}>
     {#snippet row([key, content])}
-      {@const [group, dataId] = key.split('/')}
+      {const [group, dataId] = $derived(key.split('/'))}
       <td><code>{group}</code></td>
       <td class="document">
         <details translate="no">

@@ -58,9 +58,9 @@
       <TelemetryWarnings warnings={observed?.warnings} onlyPast={!api} />
       <Table label={text.consumers} columns={[text.caller, fields.api, text.subscription, ...numeric]} items={consumers}>
         {#snippet row({ caller, api, subscription })}
-          {@const matches = (calls: Calls) => calls.caller === caller && calls.api === api}
-          {@const recent = observed?.recent.find(matches)}
-          {@const metadata = subscription?.metadata}
+          {const matches = $derived((calls: Calls) => calls.caller === caller && calls.api === api)}
+          {const recent = $derived(observed?.recent.find(matches))}
+          {const metadata = $derived(subscription?.metadata)}
           <th class="nowrap"><CallerLink name={caller} /></th>
           <td class="nowrap">{#if api}<a href={pathTo('apis', api)}>{withNames(api)}</a>{:else}–{/if}</td>
           <td>{#if metadata}<a href={pathTo('subscriptions', idOf(metadata))}>{labelOf(metadata)}</a>{:else}–{/if}</td>

@@ -16,7 +16,7 @@
   <div class="path">
     <h3><code>{path}</code></h3>
     {#each operations as { method, summary, description, deprecated, parameters, body, responses } (method)}
-      {@const key = `${method} ${path}`}
+      {const key = $derived(`${method} ${path}`)}
       <details ontoggle={({ currentTarget }) => (expanded[key] = currentTarget.open)}>
         <summary>
           <code class="method">{method}</code>
@@ -28,7 +28,7 @@
           <dl>
             {#if parameters.length > 0}<dt>{text.parameters}</dt>{/if}
             {#each parameters as { name, location, type, required, description }, index (index)}
-              {@const traits = [location, type, required && text.required].filter(Boolean)}
+              {const traits = $derived([location, type, required && text.required].filter(Boolean))}
               <dd><code>{name}</code> <span class="muted">{traits.join(' · ')}</span> <span translate="no">{description}</span></dd>
             {/each}
             {#if body.length > 0}<dt>{text.body}</dt><dd><code>{body.join(', ')}</code></dd>{/if}

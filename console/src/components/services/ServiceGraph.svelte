@@ -26,7 +26,7 @@
   <svg viewBox="0 0 {width} {height}" style:max-width="{width}px" style:min-width="{Math.min(width, MIN_WIDTH)}px">
     <marker {id} viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto"><path d="M0 0 8 4 0 8Z" /></marker>
     {#each edges as { calls, label, path } (`${calls.caller} ${calls.service}`)}
-      <g class="edge small" class:failing={calls.errors > 0}>
+      <g class={['edge small', { failing: calls.errors > 0 }]}>
         <path d={path} marker-end="url(#{id})" />
         <g transform={transform(label)}>
           <rect {...box} x={box.x + 12} width={box.width - 24} />
@@ -38,8 +38,8 @@
       </g>
     {/each}
     {#each nodes as { name, ...point } (name)}
-      {@const label = name === ANONYMOUS_CALLER ? t().services.anonymous : withNames(name)}
-      {@const dependency = dependencyOf(name)}
+      {const label = $derived(name === ANONYMOUS_CALLER ? t().services.anonymous : withNames(name))}
+      {const dependency = $derived(dependencyOf(name))}
       <g class="node" transform={transform(point)}>
         {#if dependency}
           <rect {...box} rx={dependency.kind === 'database' ? 12 : 0} />

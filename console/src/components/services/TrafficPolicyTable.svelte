@@ -61,7 +61,7 @@
       <TelemetryWarnings warnings={observed?.warnings} />
       <Table label={nav.trafficpolicies} columns={[fields.name, fields.caller, fields.prefix, text.limits, fields.circuit_breaker, ...counts]} items={shown}>
         {#snippet row({ metadata, spec })}
-          {@const { requests, open, closed } = observePolicy(metadata.name, observed?.result ?? [])}
+          {const { requests, open, closed } = $derived(observePolicy(metadata.name, observed?.result ?? []))}
           <th class="nowrap"><a href={pathTo(PLURAL, idOf(metadata))}>{metadata.name}</a></th>
           <td>{spec.caller === ANONYMOUS_CALLER ? services.anonymous : (spec.caller ?? text.allCallers)}</td>
           <td><code>{spec.prefix ?? '/'}</code></td>

@@ -33,7 +33,7 @@
 
 {#snippet item(link: MenuLink, isPinned: boolean)}
   <li>
-    <a href={link.href} class:nested={!isPinned} aria-current={isActive(link) ? 'page' : undefined} onclick={() => (menuOpen = false)}>
+    <a href={link.href} class={{ nested: !isPinned }} aria-current={isActive(link) ? 'page' : undefined} onclick={() => (menuOpen = false)}>
       {#if isPinned}<Icon name={link.name} />{/if}{link.label}
     </a>
     {#if isPinned && counts[link.name]}<span class="count small">{counts[link.name]}</span>{/if}
@@ -46,11 +46,11 @@
       <a class="brand" href="/"><Logo /> Dujiang</a>
       <button class="menu" type="button" aria-expanded={menuOpen} onclick={() => (menuOpen = !menuOpen)}>{t().nav.menu}</button>
     </div>
-    <nav aria-label={t().nav.menu} class:collapsed={!menuOpen}>
+    <nav aria-label={t().nav.menu} class={{ collapsed: !menuOpen }}>
       {#each groups as { name, links } (name)}
-        {@const isPinned = name === 'pinned'}
-        {@const open = isPinned || (expanded[name] ?? (openAtFirst.includes(name) || links.some(isActive)))}
-        <div role="group" class:pinned={isPinned} aria-label={isPinned ? undefined : translate(t().nav, name)}>
+        {const isPinned = $derived(name === 'pinned')}
+        {const open = $derived(isPinned || (expanded[name] ?? (openAtFirst.includes(name) || links.some(isActive))))}
+        <div role="group" class={{ pinned: isPinned }} aria-label={isPinned ? undefined : translate(t().nav, name)}>
           {#if !isPinned}
             <button class="quiet toggle" type="button" aria-expanded={open} onclick={() => (expanded[name] = !open)}>
               <Icon {name} /><span>{translate(t().nav, name)}</span><Icon name="chevron" />

@@ -27,7 +27,7 @@
 
 <header>
   {#if scopes.paths.length > 0}
-    <select aria-label={t().shell.scope} class:narrowed={scopes.selected} bind:value={() => scopes.selected, select}>
+    <select aria-label={t().shell.scope} class={{ narrowed: scopes.selected }} bind:value={() => scopes.selected, select}>
       <option value="">{t().shell[session.isTenantUser ? 'allScopes' : 'wholePlatform']}</option>
       {#each scopes.paths as path (path)}
         <option value={path} translate="no">{[path, scopes.displayName(path)].filter(Boolean).join(' · ')}</option>

@@ -133,10 +133,9 @@
       {#if cursor !== null}
         <path class="cursor" d="M{x(cursor)} {CHART_MARGIN.top}V{baseline}" />
         {#each data.series as { values }, n (n)}
-          {@const value = values[cursor] ?? null}
+          {const value = $derived(values[cursor] ?? null)}
           {#if value !== null}<circle
-              class="c{n % 7}"
-              class:dimmed={highlighted !== null && highlighted !== n}
+              class={[`c${n % 7}`, { dimmed: highlighted !== null && highlighted !== n }]}
               cx={x(cursor)}
               cy={y(value)}
               r="3"

@@ -21,7 +21,7 @@
 </script>
 
 {#snippet tile(label: string, text: string, values: (number | null)[], capacity: number, windowMs: number)}
-  {@const { area, line } = sparkline(values, BOX, Math.max(0, ...values.map(Number)), capacity)}
+  {const { area, line } = $derived(sparkline(values, BOX, Math.max(0, ...values.map(Number)), capacity))}
   <div class="tile" role="group" aria-label={label}>
     <p class="muted">{label} <span class="small">{t().last(windowMs)}</span></p>
     <strong>{text}</strong>
@@ -33,11 +33,11 @@
 
 <div class="tiles">
   {#each [['total', t().fields.rate], ['failed', t().overview.errorRate]] as const as [counter, label] (counter)}
-    {@const values = live.traffic.totals.map((rate) => rate?.[counter] ?? null)}
+    {const values = $derived(live.traffic.totals.map((rate) => rate?.[counter] ?? null))}
     {@render tile(label, formatRate(values.at(-1) ?? undefined), values, HISTORY_LENGTH, HISTORY_LENGTH * 1_000)}
   {/each}
   {#each allowed ? panels : [] as { name, unit }, index (name)}
-    {@const values = (!charts.problem && charts.value?.[index]?.series[0]?.values) || []}
+    {const values = $derived((!charts.problem && charts.value?.[index]?.series[0]?.values) || [])}
     {@render tile(t().panels[name], formatMetric(values.at(-1), unit), values, values.length, WINDOW_MS)}
   {/each}
 </div>

@@ -22,7 +22,7 @@
 
 <ol>
   {#each lines as line (line.key)}
-    {@const tone = logTone(line)}
+    {const tone = $derived(logTone(line))}
     <li onpointerenter={() => (hoveredTime = Date.parse(line.time))} onpointerleave={() => (hoveredTime = null)}>
       <details bind:open={() => open[line.key] ?? false, (isOpen) => (open[line.key] = isOpen)}>
         <summary>

@@ -62,7 +62,7 @@
   {:else if all.series.length === 0}
     <p class="empty">{t().panels.none}</p>
   {:else}
-    {@const data = { ...all, series: all.series.slice(0, MAX_SERIES) }}
+    {const data = $derived({ ...all, series: all.series.slice(0, MAX_SERIES) })}
     <Chart
       {data}
       label={t().explore.chart(query)}

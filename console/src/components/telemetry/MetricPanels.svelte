@@ -33,13 +33,13 @@
     <TelemetryWarnings warnings={charts.value?.flatMap(({ warnings }) => warnings)} />
     <div class="panels">
       {#each charts.problem ? [] : panels as { name, query, unit }, index (name)}
-        {@const all = charts.value?.[index]}
-        {@const format = (value: number | null) => formatMetric(value, unit)}
+        {const all = $derived(charts.value?.[index])}
+        {const format = $derived((value: number | null) => formatMetric(value, unit))}
         <div>
           <h3><a href={explorePath({ metrics: query })}>{t().panels[name]}</a></h3>
           {#if all?.series.length}
-            {@const data = { ...all, series: all.series.slice(0, MAX_SERIES) }}
-            {@const [label] = distinguishingLabels(data.series)}
+            {const data = $derived({ ...all, series: all.series.slice(0, MAX_SERIES) })}
+            {const [label] = $derived(distinguishingLabels(data.series))}
             <p class="values">
               {#each data.series as series, color (color)}
                 <span>

@@ -48,7 +48,7 @@
         <td class="number">{actual === null ? '–' : formatPercent(actual)}</td>
         <td>
           {#each worstGateways as gateway, index (index)}
-            {@const result = text.gatewayResult(formatPercent(gateway.actual), gateway.host)}
+            {const result = $derived(text.gatewayResult(formatPercent(gateway.actual), gateway.host))}
             <div>
               {#if gateway.actual < target}<StatusLabel tone="warning">{result}</StatusLabel>{:else}{result}{/if}
               {#if !gateway.isVerified}<span class="muted">{text.unverified}</span>{/if}

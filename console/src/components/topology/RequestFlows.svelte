@@ -27,9 +27,9 @@
   );
 </script>
 
-<g class:stale={live.connection !== 'connected'}>
+<g class={{ stale: live.connection !== 'connected' }}>
   {#each flows as { from, to, rate } (`${from} ${to}`)}
-    {@const [start, end] = [columns.get(from), columns.get(to)]}
+    {const [start, end] = $derived([columns.get(from), columns.get(to)])}
     {#if start && end}
       <path class="track" style:stroke-width={3 + EXTRA_WIDTH * (rate / maxRate)} d={crossingPath(start, end)} />
       <path class="dashes" d={crossingPath(start, end)} />

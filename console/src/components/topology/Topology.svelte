@@ -46,9 +46,9 @@
         <path class="bracket" d="M{region.x} 24v-4h{region.width}v4" />
       {/each}
       {#each layout.columns as column (column.dc)}
-        {@const state = stateOf(column.dc)}
-        {@const traffic = sparkline(live.traffic.history(column.dc), boxOf(column), maxRate)}
-        <g class="column" class:critical={state.critical} class:holding={state.holding}>
+        {const state = $derived(stateOf(column.dc))}
+        {const traffic = $derived(sparkline(live.traffic.history(column.dc), boxOf(column), maxRate))}
+        <g class={['column', { critical: state.critical, holding: state.holding }]}>
           <rect x={column.x} y="30" width={column.width} height={layout.height - 30} rx="4" />
           <text class="name" x={column.x + 10} y="49">{column.dc}</text>
           <text class="state" x={column.x + 10} y="66">{state.text}</text>
@@ -63,7 +63,7 @@
       {/if}
       <RequestFlows {status} {layout} />
       {#each layout.lanes as lane (lane.unit)}
-        {@const view = status.units[lane.unit]}
+        {const view = $derived(status.units[lane.unit])}
         {#if view}<UnitLane {view} {lane} {layout} />{/if}
       {/each}
     </svg>

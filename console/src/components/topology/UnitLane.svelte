@@ -44,10 +44,10 @@
     {/if}
   {/each}
   {#if move}
-    <path class="move" class:finished={phase.name !== 'moving'} d={replicationPath(layout.columns, lane, move.from, move.to)} />
+    <path class={['move', { finished: phase.name !== 'moving' }]} d={replicationPath(layout.columns, lane, move.from, move.to)} />
   {/if}
   {#each replicaColumns as { dc, middle } (dc)}
-    {@const next = phase.name === 'moving' && dc === phase.to}
+    {const next = $derived(phase.name === 'moving' && dc === phase.to)}
     {#if dc === home || next}
       <rect
         class={dc === home ? 'home' : 'next'}
@@ -68,9 +68,9 @@
         </text>
       {/if}
     {:else}
-      {@const link = replicationMode(view, dc)}
+      {const link = $derived(replicationMode(view, dc))}
       <circle class="replica {link}" cx={middle} cy={lane.middle} r="7" />
-      <text class="below" class:critical={link === 'none'} x={middle} y={lane.middle + 24} text-anchor="middle">{standbyCaption(dc)}</text>
+      <text class={['below', { critical: link === 'none' }]} x={middle} y={lane.middle + 24} text-anchor="middle">{standbyCaption(dc)}</text>
     {/if}
   {/each}
 

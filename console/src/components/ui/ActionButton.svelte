@@ -27,7 +27,7 @@
 </script>
 
 {#if !isHidden}
-  <button type="button" class:primary disabled={!!reason} title={reason} {onclick}>{label}{dialog ? '…' : ''}</button>
+  <button type="button" class={{ primary }} disabled={!!reason} title={reason} {onclick}>{label}{dialog ? '…' : ''}</button>
   {#if reason}<span class="reason small muted">{reason}</span>{/if}
 {/if}
 {#if open}{@render dialog?.(() => (open = false))}{/if}

@@ -14,7 +14,7 @@
   });
 </script>
 
-<dialog bind:this={dialog} class:wide aria-labelledby={id} {onclose}>
+<dialog bind:this={dialog} class={{ wide }} aria-labelledby={id} {onclose}>
   <h2 {id}>{title}</h2>
   {@render children()}
 </dialog>

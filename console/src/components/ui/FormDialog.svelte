@@ -61,6 +61,8 @@
     <div role="status">{@render result?.()}</div>
     <div class="actions"><button type="button" class="primary" onclick={onclose}>{t().close}</button></div>
   {:else}
+    <!-- The form only observes the clicks of its own buttons, which a keyboard also causes. -->
+    <!-- svelte-ignore a11y_click_events_have_key_events, a11y_no_noninteractive_element_interactions -->
     <form bind:this={form} onsubmit={submit} oninput={invalidate} onclickcapture={invalidate}>
       {@render children?.()}
       <footer>

@@ -104,8 +104,10 @@ fn crates_have_allowed_licenses_and_sources() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// Test-only packages that are never distributed: axe-core is MPL-2.0, and `only` declares MIT just in its README.
-const ONLY_IN_TESTS: [&str; 2] = ["node_modules/axe-core", "node_modules/only"];
+/// Tools under MPL-2.0 that are never distributed: axe-core runs in tests, and Vite minifies styles with Lightning CSS.
+fn is_undistributed_tool(path: &str) -> bool {
+    path == "node_modules/axe-core" || path.starts_with("node_modules/lightningcss")
+}
 
 #[test]
 fn npm_packages_have_allowed_licenses() {
@@ -117,7 +119,7 @@ fn npm_packages_have_allowed_licenses() {
     // The entry with an empty path is the console itself.
     let third_party = packages
         .iter()
-        .filter(|(path, _)| !path.is_empty() && !ONLY_IN_TESTS.contains(&path.as_str()));
+        .filter(|(path, _)| !path.is_empty() && !is_undistributed_tool(path));
     let mut violations = Vec::new();
     for (path, package) in third_party {
         let license = package["license"].as_str().unwrap_or_default();
