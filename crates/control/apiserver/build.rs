@@ -16,7 +16,7 @@ fn main() {
     let built = Command::new(repository.join("scripts/build-console")).status();
     if !built.is_ok_and(|status| status.success()) {
         println!(
-            "cargo::error=cannot build the web console, which needs Node.js and npm; run `apt-get install nodejs npm`"
+            "cargo::error=cannot build the web console, which needs Node.js 26 or later with npm; install it from https://nodejs.org"
         );
     }
 }

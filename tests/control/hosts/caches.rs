@@ -19,7 +19,7 @@ const CACHE: &str = "/v1/caches/web?scope=emei/web/dev";
 
 fn status(resources: &ResourceCache) -> CacheStatus {
     let cache = resources.caches.values().next();
-    cache.map(|cache| cache.status.clone()).unwrap_or_default()
+    cache.map_or_default(|cache| cache.status.clone())
 }
 
 /// Starts a cache with its primary in the data center `a`, and its replica in `b`. Both have a spare host. Also returns

@@ -56,7 +56,7 @@ impl CacheCase {
     fn status(&self) -> CacheStatus {
         let resources = self.platform.server.app().unguarded_snapshot();
         let cache = resources.get::<DurableCacheSpec>(&self.application);
-        cache.map(|cache| cache.status.clone()).unwrap_or_default()
+        cache.map_or_default(|cache| cache.status.clone())
     }
 
     async fn until_ready(&self) {

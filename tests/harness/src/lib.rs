@@ -6,7 +6,7 @@
 //!
 //! Every helper reports a failure by panicking.
 
-#![expect(clippy::unwrap_used, reason = "these are the assertions of tests")]
+#![allow(clippy::unwrap_used, reason = "these are the assertions of tests")]
 
 pub mod approvals;
 pub mod browser;

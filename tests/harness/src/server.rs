@@ -111,10 +111,7 @@ impl TestServer {
         let ca = TestCa::default();
         let client = client_as(&ca, "operator/tester");
         let clients = Arc::default();
-        let files = dir
-            .as_ref()
-            .map(|dir| dir.path().to_owned())
-            .unwrap_or_default();
+        let files = dir.as_ref().map_or_default(|dir| dir.path().to_owned());
 
         let mut server = Self {
             control: None,

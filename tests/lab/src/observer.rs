@@ -89,7 +89,7 @@ async fn poll_status(control: Client, history: Arc<Mutex<History>>) {
                 Some(Health::Unknown) | None => Shown::Unknown,
             };
             let fault = view.and_then(|view| view.health.fault.as_ref());
-            let fault = fault.map(|fault| fault.message.clone()).unwrap_or_default();
+            let fault = fault.map_or_default(|fault| fault.message.clone());
             unit.samples.push(Sample { at, shown, fault });
         }
 

@@ -441,7 +441,7 @@ impl World {
             });
         }
 
-        let set = status.desired_set().map(setting_of).unwrap_or_default();
+        let set = status.desired_set().map_or_default(setting_of);
         for dc in (0..DC_COUNT).filter(|dc| dc_id(*dc) != status.home) {
             let at = ReplicaId { dc, unit };
             if self.db(at).receiver.is_none() {

@@ -68,9 +68,8 @@ fn check_postings(input: &AuditInput, report: &mut Report) {
         }
 
         for ((entity, currency), sum) in sums {
-            let entity = entity
-                .map(|entity| format!("{}/{} ", entity.member, entity.branch))
-                .unwrap_or_default();
+            let entity =
+                entity.map_or_default(|entity| format!("{}/{} ", entity.member, entity.branch));
             report.compare(
                 "posting.unbalanced",
                 format!("{posting} ({entity}{currency})"),

@@ -83,8 +83,7 @@ impl CutOff {
                 .await?;
             // Any account number in the unit's slots routes to the unit.
             let account = AccountNumber::new(primary.slots[0].first, 0)
-                .map(|number| number.to_string())
-                .unwrap_or_default();
+                .map_or_default(|number| number.to_string());
 
             // The outcome is ignored: if the hold is rejected, the cut-off below is rejected too, and that is reported.
             let hold = Request::ClosingHold {

@@ -321,21 +321,20 @@ impl Cli {
         let has_gaps = selections.contains(&Selection::Gaps);
 
         let mut count;
-        let state;
-        if officer.approve {
+        let state = if officer.approve {
             count =
                 discrepancies::approve_dismissal(environment, selections, &token, reason).await?;
             if has_gaps {
                 count += gaps::approve(environment, &token, reason).await?;
             }
-            state = "dismissed";
+            "dismissed"
         } else {
             count = discrepancies::order_dismissal(environment, selections, &token, reason).await?;
             if has_gaps {
                 count += gaps::dismiss(environment, &token, reason).await?;
             }
-            state = "awaiting approval";
-        }
+            "awaiting approval"
+        };
 
         self.print(&count, &format!("discrepancies {state}: {count}"))
     }

@@ -99,7 +99,7 @@ mod tests {
             let project = Project::parse(&format!("name: a\n{fields}")).unwrap();
 
             let error = check(dir.path(), &project, &["run".to_owned()].into()).err();
-            let message = error.map(|error| error.to_string()).unwrap_or_default();
+            let message = error.map_or_default(|error| error.to_string());
             assert_eq!(message.is_empty(), cause.is_none(), "{fields}: {message}");
             assert!(message.contains(cause.unwrap_or_default()), "{message}");
         }

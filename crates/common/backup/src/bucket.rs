@@ -113,9 +113,7 @@ impl Bucket {
             addressing,
             ..
         } = &self.storage;
-        let key = key
-            .map(|key| format!("{}{key}", self.prefix))
-            .unwrap_or_default();
+        let key = key.map_or_default(|key| format!("{}{key}", self.prefix));
         let (host, path) =
             S3Addressing::resolve(*addressing, endpoint).locate(endpoint, bucket, &key);
         let path = encode_path(&path);
@@ -242,9 +240,7 @@ impl Bucket {
     ) -> Result<Option<Vec<u8>>, Error> {
         let request = Request {
             key: Some(key),
-            query: version
-                .map(|id| query(&[("versionId", id)]))
-                .unwrap_or_default(),
+            query: version.map_or_default(|id| query(&[("versionId", id)])),
             ..Request::default()
         };
         let response = match self.send(request).await {

@@ -1,6 +1,5 @@
 //! Opens watches and keeps them connected across server failures.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -69,7 +68,7 @@ impl Client {
         path: &str,
         handle: &mut impl FnMut(Event) -> F,
         backoff: &mut Duration,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let signal = self.failure_signal(self.endpoint());
         let mut failure = pin!(signal.notified());
         let unresponsive = || Error::Stream("other requests to this server failed".to_owned());

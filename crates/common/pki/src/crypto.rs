@@ -15,6 +15,10 @@ pub(crate) const KEY_BYTES: usize = 32;
 /// one key.
 const STAMP_BYTES: usize = 8;
 
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but aws-lc takes minutes to build"
+)]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

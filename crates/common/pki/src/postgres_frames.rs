@@ -13,7 +13,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const ROW_BYTES_MAX: usize = 256 << 20;
 /// The type bytes of the PostgreSQL messages that carry rows, `DataRow` and `CopyData`. These messages have a higher
 /// size limit.
-const ROW_TYPES: [u8; 2] = [b'D', b'd'];
+const ROW_TYPES: [u8; 2] = *b"Dd";
 /// The size of a message's length field. The length counts this field, but not the type byte.
 const LENGTH_BYTES: usize = 4;
 

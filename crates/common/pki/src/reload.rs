@@ -1,6 +1,5 @@
 //! Reloads server certificates from their files without a restart. An unusable file never replaces a loaded certificate.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -84,7 +83,7 @@ impl CertificateReloader {
 
     /// Runs forever, rereading the certificate files every two seconds, so that new connections get a replaced
     /// certificate without a restart. An unusable file never replaces a loaded certificate.
-    pub async fn run(mut self) -> Infallible {
+    pub async fn run(mut self) -> ! {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let mut next = self.clone();

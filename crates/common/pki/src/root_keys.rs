@@ -187,8 +187,7 @@ impl RootKeys {
     pub fn versions(&self, name: KeyName) -> &[KeyVersion] {
         self.keys
             .get(&name)
-            .map(|key| key.versions.as_slice())
-            .unwrap_or_default()
+            .map_or_default(|key| key.versions.as_slice())
     }
 
     /// The versions of a key that are not retired, with the active version first.

@@ -68,7 +68,7 @@ pub(crate) fn database_client(
     let groups = vec![rustls::crypto::ring::kx_group::SECP256R1];
     let provider = CryptoProvider {
         kx_groups: groups,
-        ..rustls::crypto::ring::default_provider()
+        ..Arc::unwrap_or_clone(provider())
     };
     client_with(Arc::new(provider), identity, allowed)
 }

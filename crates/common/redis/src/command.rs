@@ -104,7 +104,7 @@ impl Command {
     /// The Redis command's argument at `index` in upper case, for comparison with keywords such as `SETNAME`; empty if
     /// the argument is missing.
     pub(crate) fn keyword(&self, index: usize) -> String {
-        let arg = self.args.get(index).map(Vec::as_slice).unwrap_or_default();
+        let arg = self.args.get(index).map_or_default(Vec::as_slice);
         String::from_utf8_lossy(arg).to_ascii_uppercase()
     }
 

@@ -71,7 +71,7 @@ fn library(component: &Component) -> Value {
 }
 
 fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
+    list.as_array().map_or_default(Vec::as_slice)
 }
 
 fn properties<'a>(holder: &'a Value, name: &'a str) -> impl Iterator<Item = &'a str> {

@@ -71,7 +71,9 @@ fn prefers_national_algorithms(hello: &[u8]) -> Option<bool> {
 
     // The client lists its suites by preference, so its first suite of TLS 1.3 decides.
     suites
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .take(count)
         .find_map(|suite| match suite {
             [0x00, 0xc6 | 0xc7] => Some(true),

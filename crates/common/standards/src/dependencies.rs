@@ -100,7 +100,7 @@ fn facts(component: &Component) -> Value {
         "name": component.name,
         "version": version,
         "release": release,
-        "licenses": component.license.as_deref().map(license::clauses).unwrap_or_default(),
+        "licenses": component.license.as_deref().map_or_default(license::clauses),
         "advisories": [],
     })
 }

@@ -91,15 +91,15 @@ fn index_node<'a>(
     let span = loop {
         let (event, span) = events.next()?;
         match event {
-            Event::Scalar(value, ..) => text = value.into_owned(),
-            Event::Alias(_) => {}
-            Event::SequenceStart(..) => {
+            Event::Scalar { value, .. } => text = value.into_owned(),
+            Event::Alias { .. } => {}
+            Event::SequenceStart { .. } => {
                 let mut index = 0;
                 while index_node(events, &format!("{path}[{index}]"), spans).is_some() {
                     index += 1;
                 }
             }
-            Event::MappingStart(..) => {
+            Event::MappingStart { .. } => {
                 while let Some((key, key_range)) = index_node(events, path, &mut BTreeMap::new()) {
                     let child = if path.is_empty() {
                         key
@@ -110,7 +110,7 @@ fn index_node<'a>(
                     spans.insert(child, key_range);
                 }
             }
-            Event::SequenceEnd | Event::MappingEnd => return None,
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => return None,
             _ => continue,
         }
 

@@ -53,7 +53,7 @@ pub(crate) fn of_file(source: &Source) -> Result<Vec<Subject>, InputError> {
         for (index, document) in documents.iter().enumerate() {
             let source = Source {
                 document: number,
-                prefix: items.map(|_| format!("[{index}]")).unwrap_or_default(),
+                prefix: items.map_or_default(|_| format!("[{index}]")),
                 ..source.clone()
             };
             let name = document["metadata"]["name"].as_str();

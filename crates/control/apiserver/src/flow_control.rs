@@ -102,8 +102,7 @@ impl FlowControl {
 fn thread_cpu_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID
         .now()
-        .map(Duration::from)
-        .unwrap_or_default()
+        .map_or_default(Duration::from)
 }
 
 fn digest(token: &str) -> [u8; 32] {

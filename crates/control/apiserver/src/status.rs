@@ -311,8 +311,7 @@ fn agents(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<DcId, AgentView>
                 .min_by_key(|host| host.disk_free_bytes),
             versions: agents
                 .first()
-                .map(|(.., seen)| seen.report.versions.clone())
-                .unwrap_or_default(),
+                .map_or_default(|(.., seen)| seen.report.versions.clone()),
         }
     };
 

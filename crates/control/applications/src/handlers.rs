@@ -93,14 +93,12 @@ async fn bind(
         .resources
         .get::<SecretSpec>(&name)
         .await?
-        .map(|secret| secret.spec)
-        .unwrap_or_default();
+        .map_or_default(|secret| secret.spec);
     let config = cluster
         .resources
         .get::<ConfigSpec>(&name)
         .await?
-        .map(|config| config.spec)
-        .unwrap_or_default();
+        .map_or_default(|config| config.spec);
     let shared = dujiang_hosts::shared_documents(&cluster, &stored);
 
     Ok(axum::Json(LocalBindings {

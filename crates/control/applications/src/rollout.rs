@@ -453,9 +453,7 @@ impl Rollout<'_> {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
         let template = self.application.status.template(set.revision);
-        let start_timeout = template
-            .map(InstanceTemplate::start_timeout)
-            .unwrap_or_default();
+        let start_timeout = template.map_or_default(InstanceTemplate::start_timeout);
         let is_late = self.previous.is_some_and(|condition| {
             condition.reason == starting && condition.since + start_timeout < self.now
         });
@@ -468,9 +466,7 @@ impl Rollout<'_> {
         let log = report
             .and_then(|report| report.log_tail.as_ref())
             .filter(|log| !log.is_empty());
-        let log = log
-            .map(|log| format!("; last log lines:\n{log}"))
-            .unwrap_or_default();
+        let log = log.map_or_default(|log| format!("; last log lines:\n{log}"));
         Some(
             match report
                 .and_then(|report| report.failure.clone())

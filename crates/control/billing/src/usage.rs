@@ -30,7 +30,7 @@ pub(crate) async fn intervals(cluster: &Cluster, payer: Option<&str>) -> ApiResu
     let prefix = format!(
         "{}{}",
         Interval::PREFIX,
-        payer.map(|payer| format!("{payer}/")).unwrap_or_default()
+        payer.map_or_default(|payer| format!("{payer}/"))
     );
     let listing = cluster.store().list(&prefix).await?;
     let decode = move || {

@@ -132,8 +132,7 @@ impl AdmissionStep for CloudAdmission {
                     let key = context
                         .kinds()
                         .find(&document.kind)
-                        .map(|kind| kind.key(document.id()))
-                        .unwrap_or_default();
+                        .map_or_default(|kind| kind.key(document.id()));
                     let txn =
                         std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);
                     request.txn = txn.put(key, resources::encode(document)?);

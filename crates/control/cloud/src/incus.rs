@@ -373,9 +373,7 @@ pub(crate) fn text(value: &Value) -> &str {
 
 /// The query string `?target=MEMBER`, which directs an Incus request to one host of its cluster. Empty for `None`.
 pub(crate) fn target(member: Option<&str>) -> String {
-    member
-        .map(|member| format!("?target={member}"))
-        .unwrap_or_default()
+    member.map_or_default(|member| format!("?target={member}"))
 }
 
 /// Appends a text file with `content` at `path` to a tar archive in memory, such as the metadata of an Incus image or

@@ -65,10 +65,7 @@ pub(crate) fn increment_nb_cfg() -> Value {
 
 /// The rows in the result of an OVSDB `select`; empty if the result has none.
 pub(crate) fn rows(result: &Value) -> &[Value] {
-    result["rows"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    result["rows"].as_array().map_or_default(Vec::as_slice)
 }
 
 /// Returns the single row in the result of an OVSDB `select` for a part of a network's router, such as a port. Fails if

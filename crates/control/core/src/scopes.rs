@@ -56,8 +56,7 @@ impl RequestScope {
     pub fn subtree(&self, level: ScopeLevel) -> Scope {
         self.0
             .as_ref()
-            .map(|scope| scope.truncate(level))
-            .unwrap_or_default()
+            .map_or_default(|scope| scope.truncate(level))
     }
 }
 

@@ -1,6 +1,5 @@
 //! Server-sent event streams, with limits on their number, buffer size and stall time.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +70,7 @@ pub struct Closed;
 /// Formats a server-sent event with this `name` and an optional revision as its ID. The bytes can be sent on any number
 /// of streams. `json` must be a single line.
 pub fn encode(name: &str, id: Option<Revision>, json: &str) -> Bytes {
-    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    let id = id.map_or_default(|id| format!("id: {id}\n"));
     format!("{id}event: {name}\ndata: {json}\n\n").into()
 }
 
@@ -177,7 +176,7 @@ where
     let events = stream::unfold(received, async |mut received: mpsc::Receiver<Bytes>| {
         let event = tokio::time::timeout(KEEP_ALIVE, received.recv()).await;
         Some((
-            Ok::<_, Infallible>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?),
+            Ok::<_, !>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?),
             received,
         ))
     });

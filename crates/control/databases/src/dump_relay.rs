@@ -6,7 +6,6 @@
 //! digest.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -174,7 +173,7 @@ async fn forward(body: Body, frames: Sender<Bytes>) -> ApiResult<StatusCode> {
 }
 
 fn respond(mut frames: Receiver<Bytes>) -> Response {
-    let body = stream::poll_fn(move |context| frames.poll_recv(context)).map(Ok::<_, Infallible>);
+    let body = stream::poll_fn(move |context| frames.poll_recv(context)).map(Ok::<_, !>);
     (
         [(header::CONTENT_TYPE, "application/octet-stream")],
         Body::from_stream(body),

@@ -126,8 +126,7 @@ async fn get_schema_drift(
         .resources
         .get::<MigrationSetSpec>(&name)
         .await?
-        .map(|set| set.spec)
-        .unwrap_or_default();
+        .map_or_default(|set| set.spec);
     let states = agents::schema_states(&cluster, &name)
         .await
         .into_iter()

@@ -172,7 +172,7 @@ async fn current_coverage(cluster: &Cluster, application: &str) -> ApiResult<Mas
         .resources
         .get::<MaskingPolicySpec>(application)
         .await?;
-    let policy = stored.map(|policy| policy.spec).unwrap_or_default();
+    let policy = stored.map_or_default(|policy| policy.spec);
     Ok(coverage(&policy, &tables))
 }
 

@@ -42,8 +42,7 @@ pub(crate) async fn secrets(
         .resources
         .get::<PipelineSecretSpec>(pipeline)
         .await?
-        .map(|secret| secret.spec)
-        .unwrap_or_default();
+        .map_or_default(|secret| secret.spec);
     Ok(pipeline_key(cluster, pipeline)
         .await?
         .decrypt_all(&stored.secrets))
@@ -258,8 +257,7 @@ pub(crate) async fn report_status(
         let token = secrets(cluster, pipeline)
             .await?
             .remove(GIT_TOKEN)
-            .map(|token| token.0)
-            .unwrap_or_default();
+            .map_or_default(|token| token.0);
         let body = json!({"state": state, "context": format!("dujiang/{}", name_of(pipeline)), "description": format!("{description:.140}")});
         let request = client
             .post(format!("{}/{commit}", url.trim_end_matches('/')))

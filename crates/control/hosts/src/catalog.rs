@@ -125,11 +125,7 @@ impl Catalog {
                 operators: ended_certificates(cache),
                 serial_numbers: revoked_serial_numbers(cache).into_iter().collect(),
             },
-            store_generation: cache
-                .restored
-                .as_ref()
-                .map(Restored::generation)
-                .unwrap_or_default(),
+            store_generation: cache.restored.as_ref().map_or_default(Restored::generation),
             purged_units: purged_units(cache),
             key_stamps: KeyName::ALL
                 .map(|name| (name, self.keys.stamp(name)))
@@ -171,8 +167,7 @@ impl Catalog {
         let mut hosts = self
             .tasks
             .remove(key)
-            .map(|(task, _)| task.hosts)
-            .unwrap_or_default();
+            .map_or_default(|(task, _)| task.hosts);
         let task = self.cache.record(key).and_then(records::decode);
 
         if let Some(task) = task.filter(|task| records::is_wanted(&self.cache, task)) {

@@ -1,7 +1,6 @@
 //! Keeps the assignment of every watching host current, from one subscription to the cache.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use dujiang_api::Kind as _;
@@ -82,7 +81,7 @@ impl AssignmentFeed {
 
     /// Sends assignment changes to all subscribed hosts, and never returns. This loop runs on every server, and outside
     /// the controller runtime, because failovers wait for it.
-    pub(crate) async fn run(&self, cluster: &Cluster) -> Infallible {
+    pub(crate) async fn run(&self, cluster: &Cluster) -> ! {
         let capability = AssignmentKeys::of(cluster);
         let mut subscription = cluster.cache.subscribe();
         let mut key_changes = capability.subscribe();

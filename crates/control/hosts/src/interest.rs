@@ -216,11 +216,8 @@ impl Interest {
     fn add_application(&mut self, catalog: &Catalog, old: &ResourceCache, id: &AppId) {
         let new = &*catalog.cache;
         let versions = [old, new].map(|cache| cache.applications.get(id));
-        let [old_names, new_names] = versions.map(|version| {
-            version
-                .map(|application| application.spec.dns_names())
-                .unwrap_or_default()
-        });
+        let [old_names, new_names] = versions
+            .map(|version| version.map_or_default(|application| application.spec.dns_names()));
         self.is_global |= old_names != new_names;
 
         let mut hosts: BTreeSet<&HostId> = catalog.collectors.keys().collect();

@@ -267,7 +267,7 @@ fn check_deletion(reader: &Reader, old: &Document) -> ApiResult<()> {
 /// Keeps the platform's entries of a `Secret` as they are stored, whatever a client writes.
 fn keep_reserved_secrets(new: Option<&mut Document>, old: Option<&Document>) -> ApiResult<()> {
     let old = old.map(typed::<SecretSpec>).transpose()?;
-    let mut reserved = old.map(|old| old.spec.secrets).unwrap_or_default();
+    let mut reserved = old.map_or_default(|old| old.spec.secrets);
     reserved.retain(|name, _| name.starts_with(RESERVED_SECRET_PREFIX));
 
     let Some(new) = new else {

@@ -180,9 +180,7 @@ fn status(
     application: Option<&Application>,
     failure: Option<String>,
 ) -> ServiceStatus {
-    let observed = application
-        .map(|application| observe(cluster, application))
-        .unwrap_or_default();
+    let observed = application.map_or_default(|application| observe(cluster, application));
     let members: Vec<_> = observed.iter().map(conditions::describe).collect();
     let set = application.and_then(|application| application.status.members.as_ref());
     let single_writer = application

@@ -110,8 +110,7 @@ pub(crate) fn is_configured(
     let parameters = cluster
         .unguarded_snapshot()
         .get::<ConfigSpec>(application.id())
-        .map(|config| config.spec.values.clone())
-        .unwrap_or_default();
+        .map_or_default(|config| config.spec.values.clone());
     let wanted = MemberConfiguration::applied(&set.callers, &parameters);
 
     let outcome = members

@@ -157,8 +157,7 @@ impl Controller for Scanner {
 async fn seed(cluster: &Cluster) -> ApiResult<()> {
     let mut seeded: BTreeSet<String> = codec::read(cluster.store().as_ref(), SEEDED_KEY)
         .await?
-        .map(|record| record.value)
-        .unwrap_or_default();
+        .map_or_default(|record| record.value);
     let mut txn = Txn::new();
     for (id, spec) in built_in() {
         let is_new = seeded.insert(id.clone());

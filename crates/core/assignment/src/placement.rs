@@ -412,9 +412,7 @@ impl Planner<'_> {
         }
 
         let mut free = HostSpec::PORTS_INSTANCES.filter(|port| !load.ports.contains(port));
-        let mut ports = current
-            .map(|current| current.ports.clone())
-            .unwrap_or_default();
+        let mut ports = current.map_or_default(|current| current.ports.clone());
         ports.truncate(self.port_count());
         while ports.len() < self.port_count() {
             ports.push(free.next()?);

@@ -402,9 +402,7 @@ impl<'a> Plan<'a> {
             .zones
             .get(&zone)
             .map(|zone| zone.spec.clone());
-        let (flavors, images) = catalog
-            .map(|catalog| (catalog.flavors, catalog.images))
-            .unwrap_or_default();
+        let (flavors, images) = catalog.map_or_default(|catalog| (catalog.flavors, catalog.images));
         let is_offered =
             flavors.contains(&spec.flavor) || old.is_some_and(|old| old.spec.flavor == spec.flavor);
 
@@ -692,8 +690,7 @@ impl<'a> Plan<'a> {
                 .inventory
                 .images
                 .get(&machine.image)
-                .map(|image| image.spec.kind)
-                .unwrap_or_default();
+                .map_or_default(|image| image.spec.kind);
             let spec = MachineSpec {
                 flavor,
                 image: Some(machine.image),

@@ -115,11 +115,13 @@ macro_rules! fixed_point {
 
 fixed_point!(
     /// An amount of money: an integer of minor units, of which 100 make a unit of the currency.
-    Money, 2
+    Money,
+    2
 );
 fixed_point!(
     /// A price, a quantity or an unrounded cost, with twelve decimal places.
-    Decimal, 12
+    Decimal,
+    12
 );
 
 impl Decimal {

@@ -133,10 +133,7 @@ pub(crate) fn choose_pool<'a>(
             .saturating_sub(inventory.allocated(pool.name()).memory_mib)
     });
     best.map(AsRef::as_ref).ok_or_else(|| {
-        let place = needs
-            .data_center
-            .map(|dc| format!(" in {dc}"))
-            .unwrap_or_default();
+        let place = needs.data_center.map_or_default(|dc| format!(" in {dc}"));
         no_capacity(if reasons.is_empty() {
             format!("zone {zone} has no pool{place}")
         } else {

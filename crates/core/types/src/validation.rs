@@ -161,9 +161,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 
 /// A "did you mean" suffix for a message; empty if no candidate is close.
 pub fn suggestion<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
-    nearest(word, candidates)
-        .map(|name| format!("; did you mean `{name}`?"))
-        .unwrap_or_default()
+    nearest(word, candidates).map_or_default(|name| format!("; did you mean `{name}`?"))
 }
 
 /// Formats `items` as one string for a message, separated by commas, such as `a, b, c`.

@@ -184,7 +184,7 @@ impl ControllerState {
             self.stalls.record(status.epoch, now_ms);
         }
 
-        let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
+        let streaming = view.home_standbys().map_or_default(streaming_of);
         // A replica that was removed from the spec has to leave the sync set too.
         let members = status
             .desired_set()

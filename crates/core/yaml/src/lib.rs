@@ -58,6 +58,8 @@ const REMEDIES: [(&str, &str); 8] = [
 fn options(has_strict_booleans: bool) -> serde_saphyr::Options {
     serde_saphyr::options! {
         strict_booleans: has_strict_booleans,
+        // Templates and editors write `port: "8080"`.
+        coerce_quoted_scalars: true,
         // One anchor may serve any number of aliases, as in a mapping's rules. The limit on nodes bounds their expansion.
         budget: serde_saphyr::budget! { max_documents: DOCUMENTS_MAX, enforce_alias_anchor_ratio: false },
     }
@@ -161,6 +163,12 @@ mod tests {
     use super::*;
 
     type Sections = BTreeMap<String, BTreeMap<String, String>>;
+
+    #[test]
+    fn reads_quoted_numbers_and_booleans() {
+        let values: (u16, bool) = parse("- \"8080\"\n- 'true'\n").unwrap();
+        assert_eq!(values, (8080, true));
+    }
 
     #[test]
     fn names_the_cause_and_the_line() {

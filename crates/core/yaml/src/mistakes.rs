@@ -29,16 +29,20 @@ pub(crate) fn in_valid_part(text: &str) -> impl Iterator<Item = Error> {
         }
 
         match event {
-            Event::SequenceStart(..) | Event::MappingStart(..) => {
+            Event::SequenceStart { .. } | Event::MappingStart { .. } => {
                 let is_inline = text.get(start..)?.starts_with(['[', '{']);
                 inline.push(is_inline || inline.last() == Some(&true));
                 None
             }
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 inline.pop();
                 None
             }
-            Event::Scalar(value, ScalarStyle::Plain, ..) if !value.is_ascii() => {
+            Event::Scalar {
+                value,
+                style: ScalarStyle::Plain { .. },
+                ..
+            } if !value.is_ascii() => {
                 let before = text[..start].trim_end_matches([' ', '-']);
                 let starts_line = before.is_empty() || before.ends_with('\n');
                 let in_key = starts_line.then(|| in_line(text, before.len()));

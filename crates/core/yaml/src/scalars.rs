@@ -19,11 +19,14 @@ pub struct Scalar {
 pub fn scalars(text: &str) -> Option<Vec<Scalar>> {
     let mut all = Vec::new();
     for item in Parser::new_from_str(text) {
-        if let (Event::Scalar(value, style, ..), span) = item.ok()? {
+        if let (Event::Scalar { value, style, .. }, span) = item.ok()? {
             all.push(Scalar {
                 value: value.into_owned(),
                 range: span.byte_range()?,
-                is_block: matches!(style, ScalarStyle::Literal | ScalarStyle::Folded),
+                is_block: matches!(
+                    style,
+                    ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. }
+                ),
             });
         }
     }

@@ -495,8 +495,7 @@ impl Agent {
         Settings {
             connector: applications
                 .get(&unit.spec.application)
-                .map(|application| application.spec.workload().connector())
-                .unwrap_or_default(),
+                .map_or_default(|application| application.spec.workload().connector()),
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),
@@ -521,8 +520,7 @@ impl Agent {
             parameters: resources.parameters_of(unit),
             options: applications
                 .get(&unit.spec.application)
-                .map(|application| application.spec.database_options.clone())
-                .unwrap_or_default(),
+                .map_or_default(|application| application.spec.database_options.clone()),
         }
     }
 

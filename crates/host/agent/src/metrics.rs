@@ -146,10 +146,7 @@ fn database_sizes(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> [MetricFami
     );
 
     for (unit, handle) in handles {
-        let space = handle
-            .replica()
-            .map(|replica| replica.space())
-            .unwrap_or_default();
+        let space = handle.replica().map_or_default(|replica| replica.space());
         if let (Some(used_bytes), Some(limit_bytes)) = (space.used_bytes, space.limits.size_bytes())
         {
             used.add(vec![("unit", unit.to_string())], used_bytes as f64);

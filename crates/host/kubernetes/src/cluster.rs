@@ -156,7 +156,11 @@ impl Cluster {
         let (since_seconds, since_time) = match start {
             LogStart::Beginning => (None, None),
             LogStart::SecondsAgo(seconds) => (Some(seconds.cast_signed()), None),
-            LogStart::At(time) => (None, Some(time)),
+            // The client has its own version of jiff, with the same range.
+            LogStart::At(time) => (
+                None,
+                k8s_openapi::jiff::Timestamp::from_nanosecond(time.as_nanosecond()).ok(),
+            ),
         };
         let params = LogParams {
             container,

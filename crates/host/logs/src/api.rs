@@ -1,6 +1,5 @@
 //! HTTP API of the log store: search, live tail, and ingestion from other data centers.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -237,7 +236,7 @@ fn events(
     logs: &Logs,
     filter: Filter,
     permit: OwnedSemaphorePermit,
-) -> impl Stream<Item = Result<Event, Infallible>> + use<> {
+) -> impl Stream<Item = Result<Event, !>> + use<> {
     let batches = stream::unfold((logs.tail(), permit), async |(mut tail, permit)| {
         let batch = match tail.recv().await {
             Ok(lines) => Some(lines),

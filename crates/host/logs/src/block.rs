@@ -48,7 +48,7 @@ pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
 }
 
 fn compressed(text: &str) -> Vec<u8> {
-    lz4_flex::compress_prepend_size(text.as_bytes())
+    lz4_flex::block::compress_prepend_size(text.as_bytes())
 }
 
 /// A decompressed block of stored log lines, in which each line is an ID followed by JSON.
@@ -56,7 +56,7 @@ pub(crate) struct Block(String);
 
 impl Block {
     pub(crate) fn unpack(bytes: &[u8]) -> Result<Self, BlockError> {
-        let text = lz4_flex::decompress_size_prepended(bytes)?;
+        let text = lz4_flex::block::decompress_size_prepended(bytes)?;
         String::from_utf8(text)
             .map(Self)
             .map_err(BlockError::Encoding)

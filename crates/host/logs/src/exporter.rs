@@ -84,9 +84,7 @@ impl Exporter {
         Self {
             protocol,
             url: format!("{}{}", base_url.trim_end_matches('/'), protocol.path),
-            tenant: tenant
-                .map(|name| OnceLock::from(name.to_owned()))
-                .unwrap_or_default(),
+            tenant: tenant.map_or_default(|name| OnceLock::from(name.to_owned())),
             logs: logs.clone(),
             progress: logs.export_registry().register(protocol.name),
         }

@@ -401,8 +401,7 @@ async fn alerts(State(app): State<App>, mut request: Request) -> Response {
     let query = request
         .uri()
         .query()
-        .map(|query| format!("{query}&"))
-        .unwrap_or_default();
+        .map_or_default(|query| format!("{query}&"));
     match format!("{}?{query}{NO_HEARTBEAT}", request.uri().path()).parse() {
         Ok(uri) => *request.uri_mut() = uri,
         Err(error) => {

@@ -141,7 +141,9 @@ impl FieldType {
                 check_encoding(*encoding, bytes, code_page)?;
                 let text = if *encoding == TextEncoding::National {
                     let units: Vec<u16> = bytes
-                        .chunks_exact(2)
+                        .as_chunks::<2>()
+                        .0
+                        .iter()
                         .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
                         .collect();
                     String::from_utf16(&units).map_err(|_| ValueError::InvalidUtf16)?

@@ -30,8 +30,7 @@ pub async fn edit<K: Kind>(
         });
         let labels = old
             .as_ref()
-            .map(|old| old.metadata.labels.clone())
-            .unwrap_or_default();
+            .map_or_default(|old| old.metadata.labels.clone());
         let document = json!({"metadata": {"labels": labels}, "spec": change(old)?});
 
         match client

@@ -1,6 +1,5 @@
 //! Renews an operator's certificate during a rotation of the platform CA, so that the operator keeps access.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub(crate) async fn renew(client: &Client, file: &Path) -> Result<bool, Failure>
 }
 
 /// Keeps renewing the operator certificate in `file` whenever the platform's CAs change, until the future is dropped.
-pub(crate) async fn keep_current(client: &Client, file: &Path) -> Infallible {
+pub(crate) async fn keep_current(client: &Client, file: &Path) -> ! {
     loop {
         // The control plane is briefly unavailable while etcd restarts.
         let _ = renew(client, file).await;

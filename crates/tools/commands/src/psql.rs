@@ -75,7 +75,7 @@ pub async fn command(
         .env("PGUSER", role);
     psql.env(
         "PGPASSWORD",
-        password.map(|(_, secret)| secret.0).unwrap_or_default(),
+        password.map_or_default(|(_, secret)| secret.0),
     )
     .env("PGSSLMODE", "verify-full");
     psql.env("PGSSLROOTCERT", &ca_file)

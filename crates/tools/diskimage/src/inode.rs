@@ -177,7 +177,13 @@ impl Volume {
         }
 
         let block_size = self.block_size();
-        for (entry, _) in node.chunks_exact(12).skip(1).zip(0..le(node, 2, 2)) {
+        for (entry, _) in node
+            .as_chunks::<12>()
+            .0
+            .iter()
+            .skip(1)
+            .zip(0..le(node, 2, 2))
+        {
             if depth > 0 {
                 let child = self.bytes(le(entry, 4, 6) * block_size, block_size)?;
                 self.collect(&child, depth - 1, extents, nodes)?;

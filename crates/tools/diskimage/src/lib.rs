@@ -92,9 +92,7 @@ pub fn prepare(
         .map_err(Error::io("read", output.path()))?
         .len();
     let Findings { os, mut checks } = findings;
-    let virtual_size = virtual_size
-        .map(|size| format!(", from a disk of {size} bytes"))
-        .unwrap_or_default();
+    let virtual_size = virtual_size.map_or_default(|size| format!(", from a disk of {size} bytes"));
     checks.push(Check::pass(
         "size",
         format!("{bytes} bytes{virtual_size}; the limit is {bytes_max}"),

@@ -69,7 +69,7 @@ impl Candidate {
             )
         };
 
-        let (copy, promotion) = self.promotion().map(times).unwrap_or_default();
+        let (copy, promotion) = self.promotion().map_or_default(times);
         [
             unit.to_string(),
             dc.to_string(),

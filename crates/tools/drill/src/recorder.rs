@@ -59,7 +59,7 @@ impl Recorder {
 
     /// Keeps a drill and its operation in step, and never returns. Uploads each new status of the drill, notes whether
     /// a user has paused the operation, and triggers `cancel` if the operation was cancelled.
-    pub(crate) async fn sync(&self, cancel: &CancellationToken) -> std::convert::Infallible {
+    pub(crate) async fn sync(&self, cancel: &CancellationToken) -> ! {
         let mut uploaded = None;
         loop {
             sleep(SYNC_INTERVAL).await;

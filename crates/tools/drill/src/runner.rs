@@ -1,7 +1,6 @@
 //! The supervisor's drill runner: starts a subprocess for each drill requested through the API, and rolls back orphaned drills.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -29,7 +28,7 @@ type Queue = BTreeMap<String, OperationState>;
 
 /// Watches for drills that are requested through the API, as from the console, and runs them one at a time in a
 /// subprocess, on the local platform in `data`. Also rolls back drills whose process was interrupted. Never returns.
-pub async fn run_requested(client: &Client, data: &Path) -> Infallible {
+pub async fn run_requested(client: &Client, data: &Path) -> ! {
     let queue = Mutex::new(Queue::new());
     let watch = client.watch_forever("/v1/watch?kinds=operations", |event| {
         std::future::ready(apply(&mut lock(&queue), &event))
@@ -66,7 +65,7 @@ fn apply(queue: &mut Queue, event: &Event) -> Result<(), dujiang_client::Error> 
     Ok(())
 }
 
-async fn process(client: &Client, data: &Path, queue: &Mutex<Queue>) -> Infallible {
+async fn process(client: &Client, data: &Path, queue: &Mutex<Queue>) -> ! {
     let mut last_started = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -61,9 +61,7 @@ fn retryable(problem: Problem) -> Problem {
 
 /// Serializes an error's problem details (RFC 9457) as the JSON body of an HTTP response.
 pub(crate) fn document(problem: &Problem) -> Bytes {
-    serde_json::to_vec(problem)
-        .map(Bytes::from)
-        .unwrap_or_default()
+    serde_json::to_vec(problem).map_or_default(Bytes::from)
 }
 
 /// Serializes a problem as the bytes of a complete HTTP/1.1 response with `Connection: close`. Used where the gateway

@@ -36,7 +36,7 @@ impl Destinations {
     pub(crate) fn batched(&self, slot: Slot) -> String {
         let units = lock(&self.units);
         let owner = units.range(..=slot).next_back();
-        owner.map(|(_, unit)| unit.to_string()).unwrap_or_default()
+        owner.map_or_default(|(_, unit)| unit.to_string())
     }
 
     /// The queues of the unit's outbox relay, if this instance runs the relay.

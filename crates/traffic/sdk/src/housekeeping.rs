@@ -1,6 +1,5 @@
 //! Prunes the SDK's deduplication tables.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use crate::context::UnitContext;
@@ -39,7 +38,7 @@ impl TransactionBody for Statement {
 
 /// Prunes the unit's deduplication tables every ten minutes, until the future is dropped. After a failure, the next
 /// round does the remaining work.
-pub(crate) async fn run(context: &UnitContext) -> Infallible {
+pub(crate) async fn run(context: &UnitContext) -> ! {
     tokio::time::sleep(PRUNE_DELAY).await;
     loop {
         for sql in PRUNE {

@@ -82,7 +82,7 @@ fn trace_tag_sql() -> String {
             "SELECT set_config('application_name', '{id} ' || current_setting('application_name'), true); "
         )
     };
-    Trace::current().map(name).unwrap_or_default()
+    Trace::current().map_or_default(name)
 }
 
 /// The first 60 characters of an SQL statement on one line, for quoting in an error message.

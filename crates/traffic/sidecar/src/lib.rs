@@ -170,8 +170,7 @@ async fn supervise(
     };
     let network = sandbox
         .as_ref()
-        .map(|sandbox| sandbox.network().clone())
-        .unwrap_or_default();
+        .map_or_default(|sandbox| sandbox.network().clone());
 
     let mut endpoints = JoinSet::new();
     let ports = Endpoints {

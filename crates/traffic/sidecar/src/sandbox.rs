@@ -52,7 +52,7 @@ pub(crate) fn create(
         dir: dir.into(),
         mounts,
         persistent: volume.map(|dir| Mount::writable(dir).at(MOUNT_PATH)),
-        hosts: member.map(MemberSetup::hosts).unwrap_or_default(),
+        hosts: member.map_or_default(MemberSetup::hosts),
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
         limits: Limits::of_instance(template.cpu_millis, template.memory_mib),

@@ -387,9 +387,7 @@ impl HostState {
                         ready: !crashes && health.is_none_or(|health| health.synced),
                         pid: None,
                         starts: 1,
-                        note: health
-                            .map(|health| health.reason.clone())
-                            .unwrap_or_default(),
+                        note: health.map_or_default(|health| health.reason.clone()),
                         revision: set.revision,
                         waiting: false,
                         failure: crashes.then(|| "exited with status 1".to_owned()),

@@ -1,7 +1,7 @@
 //! Runs rows of the fault matrix, random fault sequences, timed drills or a network soak test in the network lab.
 //! `make verify` runs this program for each such part, and passes it consecutive rows through `--more-rows`.
 
-#![expect(clippy::print_stdout, reason = "a command-line tool")]
+#![allow(clippy::print_stdout, reason = "a command-line tool")]
 
 use std::error::Error;
 use std::io;

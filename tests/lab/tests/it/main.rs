@@ -1,7 +1,5 @@
 //! Tests of the platform under network faults, with each data center in its own network namespace.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod faults;
 mod partition;
 mod remedies;

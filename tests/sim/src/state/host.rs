@@ -114,8 +114,7 @@ impl Replica {
     pub(crate) fn timing(&self) -> TimingProfile {
         self.record
             .as_ref()
-            .map(|unit| unit.status.timing)
-            .unwrap_or_default()
+            .map_or_default(|unit| unit.status.timing)
     }
 
     /// The record on which promises are based.

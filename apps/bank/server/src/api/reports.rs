@@ -394,7 +394,7 @@ fn trial_balance_table(
         ]
     };
 
-    let day = day.map(|day| format!(" ({day})")).unwrap_or_default();
+    let day = day.map_or_default(|day| format!(" ({day})"));
     ReportTable {
         title: Text::new(format!("Trial balance{day}"), format!("试算平衡表{day}")),
         columns: vec![

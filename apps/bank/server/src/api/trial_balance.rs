@@ -162,12 +162,8 @@ fn report(
         let account = chart.get(code);
         ledger.lines.push(TrialBalanceLine {
             code: code.to_string(),
-            name: account
-                .map(|account| account.english.clone())
-                .unwrap_or_default(),
-            name_zh: account
-                .map(|account| account.name.clone())
-                .unwrap_or_default(),
+            name: account.map_or_default(|account| account.english.clone()),
+            name_zh: account.map_or_default(|account| account.name.clone()),
             debits_minor: to_i64(turnover.debits)?,
             credits_minor: to_i64(turnover.credits)?,
             balance_minor,

@@ -107,7 +107,7 @@ impl BankIdentity {
     pub(crate) fn agent(&self) -> Option<Agent> {
         let agent = Agent {
             bic: self.bic.clone(),
-            ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default()
+            ..self.code.as_ref().map_or_default(Agent::cnaps)
         };
         (!agent.is_anonymous()).then_some(agent)
     }

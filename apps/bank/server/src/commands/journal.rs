@@ -213,8 +213,7 @@ fn finish(
 
     let name = chunk
         .first()
-        .map(|line| line.journal().to_owned())
-        .unwrap_or_default();
+        .map_or_default(|line| line.journal().to_owned());
     current
         .verify_next(chunk)
         .map_err(|error| format!("journal {name}: {error}"))?;

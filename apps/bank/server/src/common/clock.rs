@@ -13,6 +13,6 @@ pub(crate) fn now_in_china() -> DateTime {
 }
 
 pub(crate) fn in_china(at: Timestamp) -> DateTime {
-    at.to_zoned(TimeZone::fixed(Offset::constant(UTC_OFFSET_HOURS)))
+    at.to_zoned_datetime(TimeZone::fixed(Offset::constant(UTC_OFFSET_HOURS)))
         .datetime()
 }

@@ -286,10 +286,7 @@ pub(super) async fn load(
 
     let mut postings = Vec::with_capacity(rows.len());
     for (_, account) in &rows {
-        let old = stored
-            .get(&account.name)
-            .map(|old| old.position)
-            .unwrap_or_default();
+        let old = stored.get(&account.name).map_or_default(|old| old.position);
         postings.extend(account.booking.postings(
             (records.import, MIGRATION),
             &account.name,

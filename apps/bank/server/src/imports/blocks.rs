@@ -168,10 +168,7 @@ pub(super) async fn lookup(
             ("amount", decimal(minor, currency)),
             ("released", decimal(released, currency)),
             ("currency", currency.to_string()),
-            (
-                "last_day",
-                last_day.map(|day| day.to_string()).unwrap_or_default(),
-            ),
+            ("last_day", last_day.map_or_default(|day| day.to_string())),
             ("state", state.to_owned()),
         ]))
     })

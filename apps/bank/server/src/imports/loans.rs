@@ -247,7 +247,7 @@ pub(super) fn describe(
 ) -> Result<Fields, Failure> {
     let start: Option<Date> = row.try_get("period_start")?;
     let repriced_on = agreement.floating.as_ref().map(|floating| floating.drawn);
-    let text = |day: Option<Date>| day.map(|day| day.to_string()).unwrap_or_default();
+    let text = |day: Option<Date>| day.map_or_default(|day| day.to_string());
 
     Ok(fields([
         ("rate", percent(agreement.terms.rate)),

@@ -242,11 +242,7 @@ impl<'a> Records<'a> {
     pub(super) fn keys<T: ToString>(&self, key: impl Fn(Record<'a>) -> Parsed<T>) -> Vec<String> {
         self.all
             .iter()
-            .map(|record| {
-                key(Record(record))
-                    .map(|key| key.to_string())
-                    .unwrap_or_default()
-            })
+            .map(|record| key(Record(record)).map_or_default(|key| key.to_string()))
             .collect()
     }
 }

@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn chunks_cover_range_once() {
         assert!(chunks(&[], 0).is_empty());
-        assert_eq!(chunks(&[7], 7), [7..=7]);
+        assert!(chunks(&[7], 7).into_iter().eq(std::iter::once(7..=7)));
 
         let wanted = [
             5..=CHUNK_SIZE + 4,

@@ -367,8 +367,7 @@ impl VoucherView {
             code: entry.code.to_string(),
             name: chart
                 .get(entry.code)
-                .map(|account| account.english.clone())
-                .unwrap_or_default(),
+                .map_or_default(|account| account.english.clone()),
             side: if entry.side == Side::Debit {
                 VoucherSide::Debit
             } else {

@@ -486,8 +486,7 @@ pub(crate) async fn write_states(
 fn recovered(state: &LoanState) -> Debt {
     state
         .write_off
-        .map(|write_off| write_off.recovered)
-        .unwrap_or_default()
+        .map_or_default(|write_off| write_off.recovered)
 }
 
 /// Stores the drawn amount and accrual of credit lines.

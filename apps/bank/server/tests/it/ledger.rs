@@ -151,7 +151,7 @@ async fn schema_enforces_double_entry() {
 
     for sql in cases {
         let error = admin.batch_execute(&sql).await.expect_err(&sql);
-        let state = error.code().map(SqlState::code).unwrap_or_default();
+        let state = error.code().map_or_default(SqlState::code);
         assert_eq!(&state[..2], "23", "{sql}: {error:?}");
     }
 

@@ -9,7 +9,7 @@ use dujiang_types::Failure;
 /// The size limit of the file in MiB, which is held in memory: about ten million records.
 const MIB_MAX: u64 = 1024;
 /// A spreadsheet separates cells by one of these, depending on the computer's region and the chosen format.
-const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+const DELIMITERS: [u8; 3] = *b",;\t";
 
 /// A row that has content.
 #[derive(Debug)]

@@ -287,10 +287,7 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
             posting: expected, ..
         } => {
             differs("kind", "reversal", &posting.kind)?;
-            let actual = posting
-                .reverses
-                .map(|id| id.to_string())
-                .unwrap_or_default();
+            let actual = posting.reverses.map_or_default(|id| id.to_string());
             differs("reversed posting", expected, &actual)
         }
         _ => Ok(()),

@@ -2,7 +2,7 @@
 
 mod timeline;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use self::timeline::number;
 use crate::{
@@ -33,7 +33,7 @@ pub fn page(envelope: &Envelope) -> Result<String, EnvelopeError> {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (report.subject) ": evidence" }
-                style { (PreEscaped(include_str!("page.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("page.css"))) }
             }
             body {
                 (summary(&report))
@@ -53,7 +53,7 @@ pub fn page(envelope: &Envelope) -> Result<String, EnvelopeError> {
                 (list("Operations", &report.operations))
                 (list("Versions", &versions))
                 (signature(&report, envelope))
-                (PreEscaped([ENVELOPE_START, &json, ENVELOPE_END].concat()))
+                (Html::from_already_escaped([ENVELOPE_START, &json, ENVELOPE_END].concat()))
             }
         }
     };
@@ -68,7 +68,7 @@ pub fn embedded_envelope(page: &str) -> Option<Envelope> {
     serde_json::from_str(rest.split_once(ENVELOPE_END)?.0).ok()
 }
 
-fn summary(report: &Report) -> Markup {
+fn summary(report: &Report) -> Html {
     let (class, outcome) = match report.outcome {
         Outcome::Succeeded => ("good", "succeeded"),
         Outcome::Failed => ("bad", "failed"),
@@ -88,7 +88,7 @@ fn summary(report: &Report) -> Markup {
     }
 }
 
-fn measurements(rows: &[Measurement]) -> Markup {
+fn measurements(rows: &[Measurement]) -> Html {
     html! {
         h2 { "Measurements" }
         table {
@@ -104,7 +104,7 @@ fn measurements(rows: &[Measurement]) -> Markup {
     }
 }
 
-fn unit(report: &UnitReport) -> Markup {
+fn unit(report: &UnitReport) -> Html {
     let [from, to] = [&report.from, &report.to].map(|dc| dc.as_ref().map_or("?", |dc| dc.as_str()));
     html! {
         section {
@@ -133,7 +133,7 @@ fn unit(report: &UnitReport) -> Markup {
     }
 }
 
-fn rules(verdicts: &[Verdict]) -> Markup {
+fn rules(verdicts: &[Verdict]) -> Html {
     let cell = |verdict: &Verdict| match verdict.holds {
         Some(true) => html! { td.good { "passed" } },
         Some(false) => html! { td.bad { "violated" } },
@@ -149,7 +149,7 @@ fn rules(verdicts: &[Verdict]) -> Markup {
     }
 }
 
-fn verification(result: &Verification) -> Markup {
+fn verification(result: &Verification) -> Html {
     let (class, verdict) = match (result.violations, result.lost) {
         (0, 0) => ("good", "no lost, duplicated or spurious writes".to_owned()),
         (0, lost) => (
@@ -168,11 +168,11 @@ fn verification(result: &Verification) -> Markup {
     }
 }
 
-fn list(title: &str, items: &[String]) -> Markup {
+fn list(title: &str, items: &[String]) -> Html {
     html! { @if !items.is_empty() { h2 { (title) } ul { @for item in items { li { (item) } } } } }
 }
 
-fn signature(report: &Report, envelope: &Envelope) -> Markup {
+fn signature(report: &Report, envelope: &Envelope) -> Html {
     html! {
         h2 { "Signature" }
         dl {

@@ -1,6 +1,6 @@
 //! Renders a timeline as an SVG chart with one lane per layer, followed by a table of its events.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Layer, TimelineEvent};
 
@@ -17,7 +17,7 @@ const TICKS: u8 = 6;
 
 /// Renders a report's timeline as an SVG chart with one lane per layer, followed by a table. `events` must be sorted by
 /// time.
-pub(super) fn render(events: &[TimelineEvent]) -> Markup {
+pub(super) fn render(events: &[TimelineEvent]) -> Html {
     let layers = Layer::ALL
         .into_iter()
         .filter(|layer| events.iter().any(|event| event.layer == *layer));

@@ -242,9 +242,7 @@ impl Process {
             name: spec.name.clone(),
             pid,
             // An unreaped child has a `/proc` entry even after it exits.
-            start_ticks: proc::stat(pid)
-                .map(|stat| stat.start_ticks)
-                .unwrap_or_default(),
+            start_ticks: proc::stat(pid).map_or_default(|stat| stat.start_ticks),
             fingerprint: spec.fingerprint(),
         });
 

@@ -126,7 +126,7 @@ impl<S: AsFd> LimitedLog<S> {
             return;
         }
 
-        let note = self.failure.as_ref().map(lost_note).unwrap_or_default();
+        let note = self.failure.as_ref().map_or_default(lost_note);
         self.failure = self.append(&[note.as_bytes(), bytes].concat()).err();
     }
 

@@ -279,7 +279,7 @@ impl Sandbox {
             uid: self.spec.uid,
             dirs,
             limit_bytes: disk.bytes,
-            volume: disk.volume.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            volume: disk.volume.as_ref().map_or_default(Arc::downgrade),
             cgroup: Arc::downgrade(cgroup),
             eviction: Arc::clone(&self.eviction),
         };

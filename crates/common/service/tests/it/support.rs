@@ -28,6 +28,7 @@ pub(crate) fn send(pid: i32, signal: Signal) {
     kill(Pid::from_raw(pid), signal).unwrap();
 }
 
+#[expect(deprecated, reason = "ring is the only provider")]
 pub(crate) fn client() -> reqwest::Client {
     let tls =
         rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());

@@ -228,9 +228,7 @@ fn child(node: &SyntaxNode, kind: SyntaxKind) -> Option<SyntaxNode> {
 
 /// The text of the node's first child of this kind, or an empty text.
 fn name_in(node: &SyntaxNode, kind: SyntaxKind) -> String {
-    child(node, kind)
-        .map(|name| text(&name))
-        .unwrap_or_default()
+    child(node, kind).map_or_default(|name| text(&name))
 }
 
 /// The constraints that a statement certainly creates. `ADD COLUMN IF NOT EXISTS` may create none.

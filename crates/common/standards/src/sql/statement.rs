@@ -166,10 +166,7 @@ impl Statement {
 /// that only names the altered object.
 fn action(node: &SyntaxNode) -> Option<String> {
     let kind = kind_of(node);
-    let last = node
-        .last_child()
-        .map(|child| kind_of(&child))
-        .unwrap_or_default();
+    let last = node.last_child().map_or_default(|child| kind_of(&child));
     match kind.as_str() {
         "alter_column" => Some(last),
         "detach_partition" if last.starts_with("detach_") => Some(last),

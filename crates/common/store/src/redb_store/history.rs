@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use dujiang_types::Revision;
 use futures_util::stream::{Stream, try_unfold};
-use redb::{Database, ReadableDatabase};
+use redb::{Database, ReadableDatabase, ReadableTable};
 
 use super::shared::Shared;
 use super::tables::{

@@ -63,6 +63,7 @@ fn anonymous(authority: &TestCa) -> TlsConnector {
         .add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap())
         .unwrap();
 
+    #[expect(deprecated, reason = "the platform's provider is ring")]
     let config =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config

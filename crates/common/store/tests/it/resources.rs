@@ -25,6 +25,7 @@ async fn open() -> (tempfile::TempDir, Resources) {
 }
 
 /// The saved resource, or the current one after a conflict.
+#[expect(clippy::result_large_err, reason = "both outcomes are operations")]
 async fn save(
     resources: &Resources,
     operation: &Operation,

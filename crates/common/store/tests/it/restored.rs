@@ -36,7 +36,7 @@ async fn assert_restored(store: Arc<dyn Store>) {
         .iter()
         .map(|entry| (entry.key.clone(), entry.value.clone()))
         .collect();
-    assert!(is == entries());
+    assert_eq!(is, entries());
     assert!(
         listing
             .entries

@@ -201,9 +201,7 @@ fn reencode(status: StatusCode, body: &[u8]) -> ApiResult<Bytes> {
         return Ok(json.into());
     }
 
-    let cause = serde_json::from_slice::<Problem>(body)
-        .map(|problem| problem.detail)
-        .unwrap_or_default();
+    let cause = serde_json::from_slice::<Problem>(body).map_or_default(|problem| problem.detail);
 
     // The application's own code is not passed on. A 401, for example, would mean that the caller's session has ended.
     let code = match status {
@@ -309,7 +307,7 @@ mod tests {
     #[tokio::test]
     async fn stops_reading_an_endless_report() {
         let chunk = Bytes::from(vec![b' '; 1 << 20]);
-        let chunks = futures_util::stream::repeat(Ok::<_, std::convert::Infallible>(chunk));
+        let chunks = futures_util::stream::repeat(Ok::<_, !>(chunk));
         let response = axum::http::Response::new(reqwest::Body::wrap_stream(chunks));
 
         let error = read_report(response.into()).await.unwrap_err();

@@ -573,9 +573,7 @@ async fn session(
     Ok(Session {
         user: name.to_owned(),
         roles,
-        csrf: active
-            .map(|active| sessions::csrf(&active.token))
-            .unwrap_or_default(),
+        csrf: active.map_or_default(|active| sessions::csrf(&active.token)),
         expires_at: active.map(|active| active.session.expires_at),
         must_change_password: active
             .is_some_and(|active| restrictions::must_change_password(app, active)),

@@ -254,7 +254,6 @@ pub(super) async fn end_silence(State(app): State<App>, request: Request) -> Api
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use dujiang_service::shares::{Capacity, Shares};
 
@@ -268,7 +267,7 @@ mod tests {
             reserved: 1,
         });
         let slot = shares.acquire(&Scope::PLATFORM).await;
-        let endless = Body::from_stream(stream::repeat(Ok::<_, Infallible>("a")));
+        let endless = Body::from_stream(stream::repeat(Ok::<_, !>("a")));
         let unread = transfer(endless, slot, Duration::ZERO);
 
         shares.acquire(&Scope::PLATFORM).await;

@@ -215,8 +215,7 @@ impl Workflow for DeleteWorkflow {
         let graph = DependencyGraph::new(&ctx.cluster);
         let parts = graph
             .get(&key)
-            .map(|target| graph.describe(&graph.impact(target).parts, target))
-            .unwrap_or_default();
+            .map_or_default(|target| graph.describe(&graph.impact(target).parts, target));
 
         let summary = if parts.is_empty() {
             format!("delete {key}")

@@ -142,12 +142,7 @@ impl Follower {
 
     async fn apply(&mut self, settings: &Settings) -> AppliedSettings {
         let console = &settings.spec.console;
-        let mut pending = settings
-            .spec
-            .oidc
-            .as_ref()
-            .map(unreadable_files)
-            .unwrap_or_default();
+        let mut pending = settings.spec.oidc.as_ref().map_or_default(unreadable_files);
 
         if let Some(api) = self.api.clone() {
             if let Err(error) = self.move_console(api, console).await {

@@ -123,7 +123,7 @@ fn decode(
 /// Returns when an operation was requested, which is the time of its first event.
 pub fn requested_at(operation: &Operation) -> Timestamp {
     let first = operation.status.events.first();
-    first.map(|event| event.at).unwrap_or_default()
+    first.map_or_default(|event| event.at)
 }
 
 /// Adds a record to `txn` that remembers the deletion of the user `name`, so that the user's certificates do not pass

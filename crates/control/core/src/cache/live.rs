@@ -1,6 +1,5 @@
 //! The live cache: follows the store, and knows which of this server's writes a snapshot must contain.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -238,7 +237,7 @@ impl Cache {
         }
     }
 
-    async fn apply_watch(&self, observer: Observer<'_>) -> Result<Infallible> {
+    async fn apply_watch(&self, observer: Observer<'_>) -> Result<!> {
         let mut watch = self
             .0
             .store

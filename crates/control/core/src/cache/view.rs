@@ -46,7 +46,7 @@ impl ResourceSource for View {
             return Vec::new();
         };
 
-        let term = lookup_key.map(index::lookup).unwrap_or_default();
+        let term = lookup_key.map_or_default(index::lookup);
         self.reader
             .records(&(term + &kind.key("")))
             .filter(|record| record.entry.key != self.excluded)

@@ -1,7 +1,6 @@
 //! [`Cluster`]: the context of every controller.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -171,7 +170,7 @@ impl Cluster {
     ///
     /// Servers start at different revisions and apply changes in different batches, so they give the same routes different
     /// versions. Without bookmarks, a gateway that watches one server might never reach the version that another waits for.
-    async fn send_bookmarks(&self) -> Infallible {
+    async fn send_bookmarks(&self) -> ! {
         loop {
             tokio::time::sleep(BOOKMARK_INTERVAL).await;
 

@@ -1,7 +1,6 @@
 //! The one loop that runs all controllers: it delivers events, starts due reconciliations and collects their results.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -75,7 +74,7 @@ impl Runtime {
     }
 
     /// Runs the controllers until the future is dropped.
-    pub async fn run(mut self) -> Infallible {
+    pub async fn run(mut self) -> ! {
         let cluster = Arc::clone(&self.cluster);
         let mut subscription = cluster.cache.subscribe();
         let mut changes = Vec::new();

@@ -176,7 +176,7 @@ pub fn admit_write(
         )));
     }
 
-    let existing = old.map(|old| graph.dependencies(old)).unwrap_or_default();
+    let existing = old.map_or_default(|old| graph.dependencies(old));
     let added = graph
         .dependencies(new)
         .into_iter()

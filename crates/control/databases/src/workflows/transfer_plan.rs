@@ -78,8 +78,7 @@ impl Transfer {
         let version = self
             .version
             .as_ref()
-            .map(|version| format!(" on PostgreSQL {version}"))
-            .unwrap_or_default();
+            .map_or_default(|version| format!(" on PostgreSQL {version}"));
         if !self.is_split() {
             return format!("switch {} to a database{version}", self.source);
         }

@@ -156,7 +156,7 @@ impl<'a> Attempt<'a> {
             Some(format!(
                 "{name} is {}{}",
                 status.phase,
-                error.map(|error| format!(": {error}")).unwrap_or_default()
+                error.map_or_default(|error| format!(": {error}"))
             ))
         }
     }

@@ -443,7 +443,7 @@ fn next_action(
                 .and_then(|report| report.error.as_ref());
             return wait(format!(
                 "the standby in {dc} must stream again{}",
-                error.map(|error| format!(": {error}")).unwrap_or_default()
+                error.map_or_default(|error| format!(": {error}"))
             ));
         }
         return check_standby_restart(&state, dc).map_or_else(

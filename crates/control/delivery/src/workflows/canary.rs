@@ -402,8 +402,7 @@ pub(super) async fn analyze(
         .sum();
     let baseline = count
         .checked_sub(2)
-        .map(|index| progress.steps[index].stable.clone())
-        .unwrap_or_default();
+        .map_or_default(|index| progress.steps[index].stable.clone());
 
     if let Some((current, step)) = progress
         .steps

@@ -395,8 +395,7 @@ impl Plan {
             .resources
             .get::<MigrationSetSpec>(name)
             .await?
-            .map(|set| set.spec.migrations)
-            .unwrap_or_default();
+            .map_or_default(|set| set.spec.migrations);
         check_compatible(&plan.metadata.migrations().map_err(rejected)?, &stored)
             .map_err(rejected)?;
         if mode == Mode::Rollback {
@@ -489,7 +488,7 @@ impl Plan {
             .resources
             .get::<MigrationSetSpec>(records.stage.application.as_str())
             .await?;
-        let stored = stored.map(|set| set.spec.migrations).unwrap_or_default();
+        let stored = stored.map_or_default(|set| set.spec.migrations);
         for migration in self.metadata.migrations().map_err(rejected)? {
             if !stored.contains(&migration) {
                 let phase = if migration.is_contract() {

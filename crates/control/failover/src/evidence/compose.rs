@@ -332,9 +332,7 @@ fn database_entries(
             state
         };
 
-        let epoch = of
-            .map(|epoch| format!(" under epoch {epoch}"))
-            .unwrap_or_default();
+        let epoch = of.map_or_default(|epoch| format!(" under epoch {epoch}"));
         timeline.push(entry(
             *at,
             Layer::Data,

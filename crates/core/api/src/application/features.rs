@@ -2,7 +2,6 @@
 
 use dujiang_types::ParseError;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use jiff_cron::Schedule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -108,8 +107,14 @@ pub fn next_tick(schedule: &str, at: Timestamp) -> Result<Timestamp, ParseError>
     let parsed: Schedule = format!("{second}{schedule}")
         .parse()
         .map_err(|_| invalid())?;
-    let next = parsed.after(at.to_zoned(TimeZone::UTC)).next();
-    next.map(|time| time.timestamp()).ok_or_else(invalid)
+    // jiff-cron has its own version of jiff.
+    let after =
+        jiff_cron::jiff::Timestamp::from_nanosecond(at.as_nanosecond()).map_err(|_| invalid())?;
+    let next = parsed
+        .after(after.to_zoned(jiff_cron::jiff::tz::TimeZone::UTC))
+        .next();
+    next.and_then(|time| Timestamp::from_second(time.timestamp().as_second()).ok())
+        .ok_or_else(invalid)
 }
 
 impl JobSpec {

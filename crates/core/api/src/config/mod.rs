@@ -181,7 +181,7 @@ impl Kind for ConfigSpec {
     }
 
     fn attributes(config: &Object<Self>) -> AuthzAttributes {
-        owner(config).map(attributes_of).unwrap_or_default()
+        owner(config).map_or_default(attributes_of)
     }
 }
 
@@ -216,7 +216,7 @@ impl Kind for SecretSpec {
     }
 
     fn attributes(secret: &Object<Self>) -> AuthzAttributes {
-        owner(secret).map(attributes_of).unwrap_or_default()
+        owner(secret).map_or_default(attributes_of)
     }
 }
 

@@ -50,11 +50,13 @@ macro_rules! cidr_type {
 
 cidr_type!(
     /// The IPv4 network of a data center, with at least 256 addresses.
-    Network, 8..=24
+    Network,
+    8..=24
 );
 cidr_type!(
     /// A range of IPv4 client addresses.
-    AddressRange, 0..=32
+    AddressRange,
+    0..=32
 );
 
 impl Network {

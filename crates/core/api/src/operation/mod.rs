@@ -275,11 +275,7 @@ impl OperationStatus {
     /// Appends an event to the operation's log. The event repeats the unit's epoch from the previous event, or has
     /// epoch 0 if it is the first.
     pub fn log(&mut self, name: &str, reason: impl Into<String>, at: Timestamp) {
-        let epoch = self
-            .events
-            .last()
-            .map(|event| event.epoch)
-            .unwrap_or_default();
+        let epoch = self.events.last().map_or_default(|event| event.epoch);
         let name = name.to_owned();
         let reason = reason.into();
         self.events.push(OperationEvent {

@@ -69,10 +69,7 @@ pub struct Column {
 impl Column {
     /// Formats the column's value in `document`; empty if it is absent.
     pub fn cell(&self, document: &Value) -> String {
-        document
-            .pointer(&self.pointer)
-            .map(format_cell)
-            .unwrap_or_default()
+        document.pointer(&self.pointer).map_or_default(format_cell)
     }
 }
 

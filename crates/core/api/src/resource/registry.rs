@@ -116,14 +116,12 @@ impl DynKind {
             attributes: |document| {
                 document
                     .typed()
-                    .map(|resource| K::attributes(&resource))
-                    .unwrap_or_default()
+                    .map_or_default(|resource| K::attributes(&resource))
             },
             lookup_keys: |document| {
                 document
                     .typed()
-                    .map(|resource| K::lookup_keys(&resource))
-                    .unwrap_or_default()
+                    .map_or_default(|resource| K::lookup_keys(&resource))
             },
             known_part: known_part::<Object<K>>,
             check_readable: |document| document.typed::<K>().map(drop),
@@ -146,8 +144,7 @@ impl DynKind {
             references: |document| {
                 document
                     .typed()
-                    .map(|resource| K::references(&resource))
-                    .unwrap_or_default()
+                    .map_or_default(|resource| K::references(&resource))
             },
             check_deletion: |document| match document.typed() {
                 Ok(resource) => K::check_deletion(&resource),

@@ -202,7 +202,7 @@ fn unit_problem(view: &UnitView) -> Option<Problem> {
         (Health::Unknown, None) => format!("requests to {name} are not known to commit"),
     };
 
-    let next = fault.map(|fault| fault.next.clone()).unwrap_or_default();
+    let next = fault.map_or_default(|fault| fault.next.clone());
     let problem = Problem {
         starting: is_starting,
         ..Problem::degraded(Subject::Unit, view.unit.id(), title, next)

@@ -236,7 +236,7 @@ proptest! {
     fn compiled_slots_match_table(slot in 0_u16..SLOT_COUNT, cuts in prop::collection::vec(0_u16..SLOT_COUNT, 0..6)) {
         let mut table = table();
         table.units = cuts
-            .chunks_exact(2)
+            .as_chunks::<2>().0.iter()
             .enumerate()
             .map(|(index, pair)| {
                 let first = pair[0].min(pair[1]);

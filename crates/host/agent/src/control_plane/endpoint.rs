@@ -85,7 +85,7 @@ impl Endpoint {
         let increment = |count: usize| (count < REPORTS_MAX).then_some(count + 1);
         let reserved = self
             .in_flight
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, increment)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, increment)
             .is_ok();
         if reserved {
             lock(&self.waiting_since).get_or_insert_with(Instant::now);

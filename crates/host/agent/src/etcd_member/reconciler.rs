@@ -177,12 +177,7 @@ impl Reconciler {
                 (Some(_), Stage::Voter) => MemberState::Unavailable,
                 (Some(_), _) => MemberState::Joining,
             };
-            self.publish(
-                state,
-                obstacle
-                    .map(|obstacle| chain(&obstacle))
-                    .unwrap_or_default(),
-            );
+            self.publish(state, obstacle.map_or_default(|obstacle| chain(&obstacle)));
 
             if cleaned_at.elapsed() > CLEANUP_INTERVAL {
                 cleaned_at = Instant::now();

@@ -160,8 +160,7 @@ impl Runtime for Pods {
         let mut reports = self
             .runtime
             .as_ref()
-            .map(KubernetesRuntime::report)
-            .unwrap_or_default();
+            .map_or_default(KubernetesRuntime::report);
         for report in reports.values_mut() {
             report.isolation.clone_from(&self.isolation);
         }

@@ -454,11 +454,7 @@ impl Runtime for Processes {
     /// stop only afterwards.
     async fn stop(&mut self) {
         let supervised = self.instances.report();
-        let mut others = self
-            .records
-            .as_deref()
-            .map(recorded_instances)
-            .unwrap_or_default();
+        let mut others = self.records.as_deref().map_or_default(recorded_instances);
         others.retain(|name, _| !supervised.contains_key(name));
 
         let stops = others

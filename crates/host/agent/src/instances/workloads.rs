@@ -162,8 +162,7 @@ impl HostView<'_> {
                 .resources
                 .configs
                 .get(name)
-                .map(|config| config.values.clone())
-                .unwrap_or_default();
+                .map_or_default(|config| config.values.clone());
 
             let (secrets, documents) = decrypted.unwrap_or_default();
             let mut settings = BTreeMap::from([
@@ -188,13 +187,8 @@ impl HostView<'_> {
                 settings,
                 bucket_secret: keys
                     .as_ref()
-                    .map(|held| held.local_key.bucket_secret())
-                    .unwrap_or_default(),
-                token: Secret(
-                    keys.as_ref()
-                        .map(|held| held.local_key.token())
-                        .unwrap_or_default(),
-                ),
+                    .map_or_default(|held| held.local_key.bucket_secret()),
+                token: Secret(keys.as_ref().map_or_default(|held| held.local_key.token())),
             };
             workloads.extend(self.instances(&base));
             workloads.extend(self.commands(&base));

@@ -87,9 +87,7 @@ impl CertificateManager {
         let latest = lock(&self.revoked);
         let revoked = match &*latest {
             Some(revoked) => revoked_for(name.role(), revoked),
-            None => Bundle::read(&file)
-                .map(|old| old.revoked_holders().clone())
-                .unwrap_or_default(),
+            None => Bundle::read(&file).map_or_default(|old| old.revoked_holders().clone()),
         };
 
         bundle.with_revoked_holders(revoked).write(&file)

@@ -1,5 +1,7 @@
 //! Joins a host to the platform: exchanges a join token for an agent certificate.
 
+#![expect(clippy::result_large_err, reason = "a host joins once")]
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 

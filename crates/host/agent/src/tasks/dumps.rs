@@ -125,9 +125,7 @@ impl Drop for Spool {
 pub(crate) fn declared_options(resources: &ResourceCache, unit: &UnitId) -> DatabaseOptions {
     let unit = resources.units.get(unit);
     let application = unit.and_then(|unit| resources.applications.get(&unit.spec.application));
-    application
-        .map(|application| application.spec.database_options.clone())
-        .unwrap_or_default()
+    application.map_or_default(|application| application.spec.database_options.clone())
 }
 
 /// Imports or exports the dump that a task describes, and returns a `DumpReport`. Stops early if the control plane

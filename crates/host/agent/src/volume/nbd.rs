@@ -1,7 +1,6 @@
 //! Serves a disk image to one trusted client over the Network Block Device protocol, with the "oldstyle" handshake and
 //! simple replies. The constants are from the protocol's specification, `proto.md` of the NBD project.
 
-use std::convert::Infallible;
 use std::io;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufStream};
@@ -24,7 +23,7 @@ pub(super) async fn serve(
     listener: UnixListener,
     image: &Mutex<Image>,
     size_bytes: u64,
-) -> io::Result<Infallible> {
+) -> io::Result<!> {
     let mut stream = BufStream::new(listener.accept().await?.0);
     stream.write_all(b"NBDMAGIC").await?;
     stream.write_u64(OLDSTYLE_MAGIC).await?;

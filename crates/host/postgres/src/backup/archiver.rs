@@ -160,8 +160,7 @@ impl Archiver {
             windows: progress
                 .series
                 .as_ref()
-                .map(|series| series.windows(progress.until))
-                .unwrap_or_default(),
+                .map_or_default(|series| series.windows(progress.until)),
             error: progress
                 .archive_error
                 .clone()

@@ -257,11 +257,7 @@ impl Stanza {
 
         Series {
             name: self.name.clone(),
-            major_version: self
-                .db
-                .last()
-                .map(|db| db.version.clone())
-                .unwrap_or_default(),
+            major_version: self.db.last().map_or_default(|db| db.version.clone()),
             backups: self.backup.iter().filter_map(convert).collect(),
             archived: self.archived(),
             gaps: gaps.iter().map(|gap| name_gap(gap, history)).collect(),

@@ -249,8 +249,7 @@ impl Repository {
         let reached = history
             .ancestors
             .last()
-            .map(|(_, switchpoint)| *switchpoint)
-            .unwrap_or_default();
+            .map_or_default(|(_, switchpoint)| *switchpoint);
 
         // PostgreSQL takes an unreadable segment for the end of the archive. It also reads ahead, so a segment after the target
         // may have failed without harm.

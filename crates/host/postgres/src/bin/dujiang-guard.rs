@@ -26,8 +26,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let reason = error
                 .source()
-                .map(|source| format!(": {source}"))
-                .unwrap_or_default();
+                .map_or_default(|source| format!(": {source}"));
             eprintln!("{error}{reason}");
             ExitCode::FAILURE
         }

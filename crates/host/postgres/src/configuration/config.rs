@@ -171,9 +171,7 @@ impl ConfigFiles {
         // The password file comes first, so that a receiver with an outdated address can no longer connect.
         installation.write_private(
             &self.upstream_password(),
-            &upstream
-                .map(|upstream| self.password_line(settings, upstream))
-                .unwrap_or_default(),
+            &upstream.map_or_default(|upstream| self.password_line(settings, upstream)),
         )?;
 
         // An override is recorded before the new content erases it.
@@ -460,12 +458,10 @@ fn parameters(
 ) -> Vec<(&'static str, String)> {
     let tuning = &settings.tuning;
     let upstream = state.upstream.as_ref();
-    let conninfo = upstream
-        .map(|upstream| conninfo(files, upstream, &files.upstream_password(), name, None))
-        .unwrap_or_default();
-    let slot = upstream
-        .map(|_| slot_name(&settings.member))
-        .unwrap_or_default();
+    let conninfo = upstream.map_or_default(|upstream| {
+        conninfo(files, upstream, &files.upstream_password(), name, None)
+    });
+    let slot = upstream.map_or_default(|_| slot_name(&settings.member));
 
     // "." is the data directory.
     let (listen, sockets, suffix) = match settings.listen {

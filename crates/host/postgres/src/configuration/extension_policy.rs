@@ -32,8 +32,7 @@ pub fn with_allowed_extensions(
 pub(crate) fn comment(parameters: &BTreeMap<String, String>) -> String {
     parameters
         .get(KEY)
-        .map(|names| format!("{COMMENT_START}{names}\n"))
-        .unwrap_or_default()
+        .map_or_default(|names| format!("{COMMENT_START}{names}\n"))
 }
 
 /// The extensions that the configuration of the replica in `dir` allows. Empty if there is no configuration yet.

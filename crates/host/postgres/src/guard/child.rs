@@ -1,6 +1,5 @@
 //! The guard's child process: joins its cgroup, drops privileges, sets the parent-death signal and executes `postgres`.
 
-use std::convert::Infallible;
 use std::env;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -20,7 +19,7 @@ use crate::environment::remove_libpq_variables;
 /// Replaces this process with PostgreSQL; returns only on failure.
 ///
 /// `guard` is the parent's PID. Must run on the main thread of a single-threaded process.
-pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
+pub fn exec(spec: &Path, guard: i32) -> Result<!, GuardError> {
     let spec = Spec::read(spec)?;
     if let Some(files) = env::var_os(ENV_CGROUP_FILES) {
         for file in env::split_paths(&files) {

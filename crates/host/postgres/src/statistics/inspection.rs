@@ -109,8 +109,7 @@ impl Replica {
     fn has_outdated_guard(&self) -> bool {
         let command = self
             .current_run()
-            .map(|run| proc::cmdline(run.process.pid()))
-            .unwrap_or_default();
+            .map_or_default(|run| proc::cmdline(run.process.pid()));
         command
             .first()
             .is_some_and(|program| Path::new(program) != self.settings.guard)

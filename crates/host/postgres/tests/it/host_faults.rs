@@ -91,10 +91,7 @@ async fn full_disk_loses_no_commit() {
         }
         assert!(acknowledged < 100_000, "the disk does not fill up");
     };
-    let message = failed
-        .as_db_error()
-        .map(ToString::to_string)
-        .unwrap_or_default();
+    let message = failed.as_db_error().map_or_default(ToString::to_string);
     assert!(message.is_empty() || message.contains("space"), "{message}");
     a.replica.stop_now().await.unwrap();
     // The start fails because the state file cannot be written.

@@ -214,7 +214,7 @@ async fn switchover_loses_nothing() {
     assert!(warm.batch_execute("SELECT dujiang.enter(1)").await.is_err());
     // The old primary follows without a rewind.
     a.replica.start().await.unwrap();
-    assert!(a.replica.state().primary_epoch == Some(Epoch(1)));
+    assert_eq!(a.replica.state().primary_epoch, Some(Epoch(1)));
     a.follow(&b).await;
     b.replica.set_sync(&set(1, &["a"])).await.unwrap();
     b.replica.open_admission().await.unwrap();

@@ -1,6 +1,5 @@
 //! `dujiang gateway`: entry point of the gateway.
 
-use std::convert::Infallible;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -67,8 +66,8 @@ pub struct Args {
 struct AccessLogArg(AccessLog);
 
 impl FromStr for AccessLogArg {
-    type Err = Infallible;
-    fn from_str(word: &str) -> Result<Self, Infallible> {
+    type Err = !;
+    fn from_str(word: &str) -> Result<Self, !> {
         Ok(Self(match word {
             "stdout" => AccessLog::Stdout,
             "off" => AccessLog::Off,

@@ -36,8 +36,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Err(error) => {
             let cause = error
                 .source()
-                .map(|source| format!(": {source}"))
-                .unwrap_or_default();
+                .map_or_default(|source| format!(": {source}"));
             eprintln!("error: {error}{cause}");
             ExitCode::FAILURE
         }

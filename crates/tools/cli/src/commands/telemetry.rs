@@ -29,10 +29,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
 
-    let identity_file = context
-        .identity()
-        .map(ToOwned::to_owned)
-        .unwrap_or_default();
+    let identity_file = context.identity().map_or_default(ToOwned::to_owned);
     let options = Options {
         dc: args.dc.clone(),
         data: context.data().to_owned(),

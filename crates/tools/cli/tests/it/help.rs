@@ -30,10 +30,7 @@ fn every_command_has_an_example() {
     let mut leaves = 0;
     walk(&cli::command(), &[], &mut |command, words| {
         leaves += usize::from(!command.has_subcommands());
-        let after_help = command
-            .get_after_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let after_help = command.get_after_help().map_or_default(ToString::to_string);
         let has_example = examples(&after_help).any(|example| example.contains(words));
         assert!(
             has_example,
@@ -46,10 +43,7 @@ fn every_command_has_an_example() {
 #[test]
 fn examples_parse() {
     walk(&cli::command(), &[], &mut |command, _| {
-        let after_help = command
-            .get_after_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let after_help = command.get_after_help().map_or_default(ToString::to_string);
 
         // Strip trailing remarks (after several spaces), pipes and redirections.
         let invocation = examples(&after_help).filter(|example| example.starts_with("dujiang "));

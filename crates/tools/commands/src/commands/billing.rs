@@ -155,7 +155,7 @@ async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure
             Some(budget) if cost > budget.into() => {
                 Cell::new(format!("{budget}, exceeded"), Tone::Bad)
             }
-            budget => budget.map(String::from).unwrap_or_default().into(),
+            budget => budget.map_or_default(String::from).into(),
         };
         table.row(["tenant".into(), name.into(), amount(cost), budget]);
     }

@@ -1,6 +1,5 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use dujiang_client::{Client, Error, EventStream, Request};
@@ -205,7 +204,7 @@ fn with_remedy(error: Error) -> Failure {
 
 /// Repeats a search of the present moment, only for the warnings of its response. A stream of lines has warnings only at
 /// its start, and a quiet stream looks the same as a data center whose collector has stopped.
-async fn probe_for_warnings(client: &Client, filters: &[Filter]) -> Infallible {
+async fn probe_for_warnings(client: &Client, filters: &[Filter]) -> ! {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
 

@@ -103,11 +103,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
     let mut logs = find(context.data(), args.name.as_deref(), args.dc.as_ref());
     if logs.is_empty() {
-        let dc = args
-            .dc
-            .as_ref()
-            .map(|dc| format!(" of {dc}"))
-            .unwrap_or_default();
+        let dc = args.dc.as_ref().map_or_default(|dc| format!(" of {dc}"));
         let description = args
             .name
             .as_ref()
@@ -165,8 +161,7 @@ fn find(data: &Path, name: Option<&str>, dc: Option<&DcId>) -> Vec<LogFile> {
     for dir in entries(&data.join("dc")) {
         let dc_name = dir
             .file_name()
-            .map(|name| name.to_string_lossy().into_owned())
-            .unwrap_or_default();
+            .map_or_default(|name| name.to_string_lossy().into_owned());
         if dc.is_none_or(|dc| dc.as_str() == dc_name) {
             logs.extend(logs_in(&dir.join("log"), Some(&dc_name)));
         }

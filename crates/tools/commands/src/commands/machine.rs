@@ -192,8 +192,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .as_ref()
                     .map(read)
                     .transpose()?
-                    .map(text_file::runnable)
-                    .unwrap_or_default();
+                    .map_or_default(text_file::runnable);
 
                 let spec = MachineSpec {
                     image: Some(image.clone()),

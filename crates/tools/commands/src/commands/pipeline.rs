@@ -147,7 +147,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .transpose()
                     .map_err(|error| Failure::because("cannot read the value", &error))?;
                 let response = edit::<PipelineSecretSpec>(client, pipeline.as_str(), |old| {
-                    let mut spec = old.map(|old| old.spec).unwrap_or_default();
+                    let mut spec = old.map_or_default(|old| old.spec);
                     spec.secrets.remove(key);
                     spec.secrets
                         .extend(value.clone().map(|value| (key.clone(), value)));

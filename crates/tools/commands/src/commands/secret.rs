@@ -81,7 +81,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
     let response =
         context.block_on(edit::<SecretSpec>(&context.client()?, application, |old| {
-            let mut spec = old.map(|old| old.spec).unwrap_or_default();
+            let mut spec = old.map_or_default(|old| old.spec);
             spec.secrets.remove(key);
             spec.secrets
                 .extend(value.clone().map(|value| (key.clone(), value)));

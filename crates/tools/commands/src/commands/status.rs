@@ -553,8 +553,7 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
         (ConditionStatus::False, Durability::Synchronous) if view.is_home_reporting() => {
             let age = durability
                 .since
-                .map(|since| format!(" ({})", format::age(now, since)))
-                .unwrap_or_default();
+                .map_or_default(|since| format!(" ({})", format::age(now, since)));
             add(
                 Tone::Bad,
                 format!(

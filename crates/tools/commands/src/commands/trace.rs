@@ -182,8 +182,7 @@ fn render(spans: &[(usize, Span)], paint: Paint) -> String {
         let unit = span
             .unit
             .as_ref()
-            .map(|unit| format!("  {unit}"))
-            .unwrap_or_default();
+            .map_or_default(|unit| format!("  {unit}"));
         table.row([
             format_micros(offset).into(),
             format_micros(span.duration_us).into(),

@@ -1,6 +1,5 @@
 //! The agent service of an installed host.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -73,7 +72,7 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
 }
 
 /// Keeps the certificates of a control host's operator, agent and etcd member valid, also without a quorum.
-async fn renew_locally(issuer: Option<&Issuer>, data: &DataDir, config: &HostConfig) -> Infallible {
+async fn renew_locally(issuer: Option<&Issuer>, data: &DataDir, config: &HostConfig) -> ! {
     let renew = |issuer: &Issuer| {
         issuer.renew_operator()?;
         issuer.renew_overdue_host(data, &config.name, &config.spec)

@@ -52,8 +52,7 @@ pub(crate) fn parse(source: &str) -> Manifest {
 fn errors(source: &str) -> Vec<Diagnostic> {
     Manifest::parse(Path::new("m.yaml"), source, Checks::Strict)
         .err()
-        .map(|error| error.errors)
-        .unwrap_or_default()
+        .map_or_default(|error| error.errors)
 }
 
 fn is_error(error: &Diagnostic, field: &str, message: &str) -> bool {

@@ -157,7 +157,7 @@ fn convert(
     options: &RestoreOptions,
 ) -> Result<(Vec<(String, Bytes)>, Replacement), Failure> {
     let mut restored = backup.entries.clone();
-    let replaced = replaced.map(|old| old.entries).unwrap_or_default();
+    let replaced = replaced.map_or_default(|old| old.entries);
     let keeps_audit_log = carry_audit_log(&mut restored, &replaced);
 
     let plan = plan(backup, options);

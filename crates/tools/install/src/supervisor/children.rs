@@ -228,8 +228,7 @@ pub(super) async fn stop_removed_agents(data: &DataDir, manifest: &Manifest) {
     for record in records(data.path()) {
         let name = record
             .file_stem()
-            .map(|name| name.to_string_lossy().into_owned())
-            .unwrap_or_default();
+            .map_or_default(|name| name.to_string_lossy().into_owned());
         let Some(dc) = name.strip_prefix("agent-") else {
             continue;
         };

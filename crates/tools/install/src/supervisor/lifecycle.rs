@@ -1,7 +1,6 @@
 //! The startup, maintenance and shutdown sequence of a platform on one machine.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -269,7 +268,7 @@ impl Supervisor {
 
     /// The supervisor's background loop, which never returns: kills or restarts data centers as drills power them off
     /// and on, and keeps the local operator's certificate valid. Also runs during [`Self::start`].
-    pub async fn maintain(&self) -> Infallible {
+    pub async fn maintain(&self) -> ! {
         let mut last_renewal = Instant::now();
         loop {
             sleep(POWER_POLL_INTERVAL).await;

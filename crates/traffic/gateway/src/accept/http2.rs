@@ -1,7 +1,6 @@
 //! Serves HTTP/2 clients. Each stream is proxied like a request on a connection of its own.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -86,7 +85,7 @@ impl Drop for Stream {
 async fn serve_stream(
     stream: Stream,
     mut request: Request<Incoming>,
-) -> Result<Response<StreamBody>, Infallible> {
+) -> Result<Response<StreamBody>, !> {
     let worker = stream.guard.worker.clone();
     let response = if worker.has_room_for_stream() {
         translate_headers(&mut request);

@@ -456,8 +456,7 @@ impl Metrics {
         self.table
             .borrow()
             .as_ref()
-            .map(|table| table.version.0)
-            .unwrap_or_default()
+            .map_or_default(|table| table.version.0)
     }
 
     fn instances(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {

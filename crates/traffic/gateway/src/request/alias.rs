@@ -87,6 +87,10 @@ pub(super) async fn attempt_alias(
 /// Asks the application whether an alias belongs to the legacy system or to one of its routing keys, with a GET of
 /// `path`. The request's idempotency key is passed on, to identify a retry of a request that the legacy system has
 /// executed. An error is the result of the whole forwarding attempt.
+#[expect(
+    clippy::result_large_err,
+    reason = "the caller returns the error as its own result"
+)]
 async fn resolve(
     context: &RequestContext<'_>,
     request: &ValidRequest<'_>,

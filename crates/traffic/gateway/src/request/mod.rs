@@ -29,7 +29,6 @@ mod revocation;
 mod route;
 mod session_affinity;
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -59,7 +58,7 @@ pub(crate) async fn serve(
     worker: Rc<Worker>,
     client: Rc<ClientState>,
     request: Request<Incoming>,
-) -> Result<Response<ResponseBody>, Infallible> {
+) -> Result<Response<ResponseBody>, !> {
     client.on_request();
     let started = Instant::now();
     let (parts, body) = request.into_parts();

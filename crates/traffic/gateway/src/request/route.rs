@@ -87,9 +87,7 @@ pub(super) fn decide(
         }
     }
 
-    let limits = compiled
-        .map(|compiled| compiled.limits(request.path))
-        .unwrap_or_default();
+    let limits = compiled.map_or_default(|compiled| compiled.limits(request.path));
     let affinity = compiled.and_then(|compiled| affinity_key(context, compiled, request));
     let (customer, is_canary) = select_canary(context, &view.compiled, target, request, affinity);
     let route = Route {

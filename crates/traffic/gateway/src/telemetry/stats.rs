@@ -144,7 +144,7 @@ impl HoldQueue {
     pub(crate) fn enter(self: &Arc<Self>, max: u64) -> Option<HoldPermit> {
         let enter = |now| (now < max).then_some(now + 1);
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, enter)
             .ok()?;
         Some(HoldPermit(self.clone()))
     }

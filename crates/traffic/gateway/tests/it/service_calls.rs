@@ -1,6 +1,5 @@
 //! Calls between two real sidecars, directly and through the gateway. The test itself acts as their programs.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -138,7 +137,7 @@ async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
                     response.headers_mut().append("link", value.clone());
                 }
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
 
@@ -226,7 +225,7 @@ impl Services {
                 .unwrap();
         spawn_local(connection);
 
-        let messages = stream::iter([Ok::<_, Infallible>(MESSAGE)]).chain(stream::pending());
+        let messages = stream::iter([Ok::<_, !>(MESSAGE)]).chain(stream::pending());
         let request = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
             .header(extra_header, "1")

@@ -507,8 +507,7 @@ impl Endpoint {
         let snapshot = snapshots
             .remove(&primary.unit)
             .filter(|(known, _)| known == primary)
-            .map(|(_, snapshot)| snapshot)
-            .unwrap_or_default();
+            .map_or_default(|(_, snapshot)| snapshot);
 
         snapshots.insert(primary.unit.clone(), (primary.clone(), snapshot.clone()));
         snapshot

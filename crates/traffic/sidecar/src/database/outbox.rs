@@ -16,7 +16,6 @@
 //! the message again with the same key, by which `shipping` recognizes the duplicate.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -138,7 +137,7 @@ impl Shared<'_> {
             .filter(|primary| primary.is_local || self.context.relays_remote_outbox)
     }
 
-    async fn forward_commits(&self) -> Infallible {
+    async fn forward_commits(&self) -> ! {
         loop {
             self.context.commits.notified().await;
             self.commits.send_replace(());
@@ -283,9 +282,7 @@ impl UnitRelay<'_> {
     async fn scalar(&self, sql: &str) -> Result<String, Fatal> {
         let rows = self.session.lock().await.query(sql).await?;
         let value = rows.first().and_then(|row| row.first());
-        Ok(value
-            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
-            .unwrap_or_default())
+        Ok(value.map_or_default(|bytes| String::from_utf8_lossy(bytes).into_owned()))
     }
 
     /// Adds an outbox message for each of the application's jobs whenever the job is due. Runs until an error occurs.

@@ -1,6 +1,5 @@
 //! Carries gRPC calls, each on an HTTP/2 connection of its own. Streams and handlers are boxed, so hyper is compiled once.
 
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -45,7 +44,7 @@ pub(crate) fn is_grpc(request: &Parts) -> bool {
 /// Sends keepalive pings to detect a dead peer.
 pub(crate) fn serve(stream: Box<dyn Stream>, handler: Handler) -> BoxFuture<'static, ()> {
     let service = service_fn(move |request: Request<Incoming>| {
-        handler(request.map(Body::new)).map(Ok::<Response, Infallible>)
+        handler(request.map(Body::new)).map(Ok::<Response, !>)
     });
     let mut builder = server::conn::http2::Builder::new(TokioExecutor::new());
     builder

@@ -3,7 +3,6 @@
 
 mod socket_owner;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -223,7 +222,7 @@ impl Endpoint {
 /// request from the program's connection pool.
 pub(crate) fn serve_http1(stream: TcpStream, handler: Handler) -> BoxFuture<'static, ()> {
     let service = service_fn(move |request: Request<Incoming>| {
-        handler(request.map(Body::new)).map(Ok::<Response, Infallible>)
+        handler(request.map(Body::new)).map(Ok::<Response, !>)
     });
 
     http1::Builder::new()

@@ -1,7 +1,6 @@
 //! The two ports of a Nacos server: HTTP for the sign-in, and gRPC for everything else.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -137,6 +136,6 @@ fn grpc_response(messages: stream::BoxStream<'static, Message>, status: &'static
     let frames = messages
         .map(|message| Frame::data(message.encode()))
         .chain(stream::iter([Frame::trailers(trailers)]));
-    let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
+    let body = Body::new(StreamBody::new(frames.map(Ok::<_, !>)));
     ([(header::CONTENT_TYPE, "application/grpc")], body).into_response()
 }

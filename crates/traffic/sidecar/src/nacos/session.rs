@@ -265,7 +265,7 @@ impl Session {
     /// The MD5 digest by which Nacos compares the texts of a document; empty if the document does not exist.
     fn digest(&self, key: &DocumentKey) -> Result<String, Problem> {
         let content = self.state.content(&key.group, &key.data_id)?;
-        Ok(content.as_deref().map(md5).unwrap_or_default())
+        Ok(content.as_deref().map_or_default(md5))
     }
 
     fn watch<K: Ord, V>(

@@ -145,8 +145,7 @@ impl Sample {
         let separator = if labels.is_empty() { "" } else { "," };
         let bound = self
             .bound
-            .map(|bound| format!("{separator}le=\"{}\"", format_number(bound)))
-            .unwrap_or_default();
+            .map_or_default(|bound| format!("{separator}le=\"{}\"", format_number(bound)));
         format!(
             "{name}{}{{{labels}{bound}}} {}\n",
             self.suffix,

@@ -81,9 +81,7 @@ pub(super) async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labe
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let response = cluster.dujiang(&["query", expression, "-o", "json"]).await;
-        let response: Value = response
-            .map(|text| serde_json::from_str(&text).unwrap())
-            .unwrap_or_default();
+        let response: Value = response.map_or_default(|text| serde_json::from_str(&text).unwrap());
         if let Some(series) = response["data"]["result"].get(0) {
             return serde_json::from_value(series["metric"].clone()).unwrap();
         }

@@ -20,7 +20,7 @@ const FIRST_DAY: &str = "2026-01-05";
 
 /// A date that stays in the future throughout a test.
 pub(crate) fn future_day() -> jiff::civil::Date {
-    jiff::Zoned::now().date() + jiff::Span::new().days(9)
+    jiff::ZonedDateTime::now().date() + jiff::Span::new().days(9)
 }
 
 /// A parsed HTTP response.

@@ -171,8 +171,7 @@ impl Attempt<'_> {
                 let cause = ObservedState::of(&self.ctx.cluster, &unit)
                     .fresh_report(&unit.status.home)
                     .and_then(|report| report.error.as_ref())
-                    .map(|error| format!(": {error}"))
-                    .unwrap_or_default();
+                    .map_or_default(|error| format!(": {error}"));
                 self.wait(format!("{} is {}{cause}", unit.name(), unit.status.phase));
                 return Ok(None);
             }

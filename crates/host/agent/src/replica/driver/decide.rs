@@ -197,8 +197,7 @@ impl ReplicaDriver {
             .and_then(|unit| self.unproven_promotion(unit));
         let rejoin = unit
             .as_deref()
-            .map(|unit| self.rejoin_support(unit))
-            .unwrap_or_default();
+            .map_or_default(|unit| self.rejoin_support(unit));
         let planned_move = unit
             .filter(|unit| {
                 let is_planned = match unit.status.phase {

@@ -1,6 +1,5 @@
 //! Runs the unit's change feeds while the replica is its primary.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -72,9 +71,9 @@ impl Maintenance {
         }
     }
 
-    async fn keep_feeds(&self, wanted: Option<&WantedFeeds>) -> Infallible {
+    async fn keep_feeds(&self, wanted: Option<&WantedFeeds>) -> ! {
         let Some(wanted) = wanted else {
-            return pending().await;
+            pending::<!>().await;
         };
 
         // The requests that gateways have held for a promotion go first.

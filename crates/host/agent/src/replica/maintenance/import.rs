@@ -5,7 +5,6 @@
 //! replication while data is copied, replays the unit's changes to the source after the switch, and releases the source
 //! when the import ends.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -88,9 +87,9 @@ impl Maintenance {
         &self,
         command: &Command,
         report: impl Fn(Option<String>),
-    ) -> Infallible {
+    ) -> ! {
         if !matches!(command, Command::Import { .. }) {
-            return pending().await;
+            pending::<!>().await;
         }
 
         loop {
@@ -161,9 +160,9 @@ impl Maintenance {
         }
     }
 
-    async fn maintain_import(&self, record: Option<&ImportRecord>) -> Infallible {
+    async fn maintain_import(&self, record: Option<&ImportRecord>) -> ! {
         let Some(record) = record else {
-            return pending().await;
+            pending::<!>().await;
         };
 
         if record.import.stage == DatabaseImportStage::Copying {

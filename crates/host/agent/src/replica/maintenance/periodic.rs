@@ -1,6 +1,5 @@
 //! The periodic maintenance of a replica: applying parameters, archiving WAL, scheduled backups and the leases of copies.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -324,9 +323,9 @@ impl Maintenance {
         }
     }
 
-    async fn archive(&self, target: Option<ArchiveTarget>) -> Infallible {
+    async fn archive(&self, target: Option<ArchiveTarget>) -> ! {
         let Some(ArchiveTarget { repository, .. }) = target else {
-            return pending().await;
+            pending::<!>().await;
         };
 
         let Some(spec) = repository else {
@@ -334,7 +333,7 @@ impl Maintenance {
             while drop_archive_slot(&self.replica).await.is_err() {
                 sleep(ARCHIVE_RETRY).await;
             }
-            return pending().await;
+            pending::<!>().await;
         };
 
         let schedule = spec.schedule;

@@ -139,8 +139,7 @@ impl Maintenance {
             feeds: lock(&self.feeds)
                 .clone()
                 .filter(|(observed_at, _)| observed_at.elapsed() < FEED_REPORT_AGE_MAX)
-                .map(|(_, reports)| reports)
-                .unwrap_or_default(),
+                .map_or_default(|(_, reports)| reports),
             ..inspection
         })
     }

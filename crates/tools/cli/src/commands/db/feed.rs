@@ -107,7 +107,7 @@ async fn execute(client: &Client, command: &Command, format: Format) -> Result<(
                 consumer: consumer.clone(),
                 tables: tables.clone(),
                 backlog_mib: *backlog_mib,
-                restarts: old.map(|old| old.spec.restarts).unwrap_or_default(),
+                restarts: old.map_or_default(|old| old.spec.restarts),
             };
             edit(client, name, |old| Ok(spec(old))).await?
         }

@@ -143,7 +143,7 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
 
     for (unit, view) in &all {
         let series = view.backups().and_then(|status| status.series.as_ref());
-        for damage in series.map(Series::damage).unwrap_or_default() {
+        for damage in series.map_or_default(Series::damage) {
             output::line(format_args!("{unit}: {damage}"))?;
         }
 

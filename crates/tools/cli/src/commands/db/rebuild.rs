@@ -81,9 +81,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         );
     }
 
-    let files = quarantine
-        .map(|old| format!("; the old files are in {}", old.path))
-        .unwrap_or_default();
+    let files = quarantine.map_or_default(|old| format!("; the old files are in {}", old.path));
     output::line(format_args!("rebuild of {unit} in {dc} {state}{files}"))
 }
 

@@ -5,7 +5,6 @@
 //! up after the demonstration is turned off.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -159,12 +158,9 @@ impl Demonstration {
 }
 
 /// Restarts the demonstration's program, if any, whenever it stops, and reports each restart.
-pub(super) async fn keep_running(
-    demonstration: Option<Demonstration>,
-    output: &Output,
-) -> Infallible {
+pub(super) async fn keep_running(demonstration: Option<Demonstration>, output: &Output) -> ! {
     let Some(mut demonstration) = demonstration else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
 
     loop {

@@ -9,7 +9,6 @@ mod schema;
 mod unlogged_tables;
 mod verdict;
 
-use std::convert::Infallible;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -187,7 +186,7 @@ async fn serve(
     mut demonstration: Option<Demonstration>,
     started: Instant,
     output: &Output,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let platform = supervisor.start(output).await?;
     let prepare = async {
         let serving = supervisor.wait_until_serving(&platform, output).await;

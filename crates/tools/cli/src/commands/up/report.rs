@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -180,9 +179,9 @@ impl Output {
 
     /// Prints a line whenever a unit that has served changes its phase, home or epoch, and the headline whenever the
     /// platform ceases to be ready or becomes ready again. While nothing happens, the summary stays the last output.
-    pub(super) async fn report_changes(&self, client: &Client, mut is_ready: bool) -> Infallible {
+    pub(super) async fn report_changes(&self, client: &Client, mut is_ready: bool) -> ! {
         if !matches!(self, Self::Terminal(terminal) if terminal.format == Format::Table) {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
 
         let mut lines = BTreeMap::new();
@@ -195,7 +194,7 @@ impl Output {
                 let _ = output::line(wrap(&summary.headline));
             }
 
-            for (id, view) in status.map(|status| status.units).unwrap_or_default() {
+            for (id, view) in status.map_or_default(|status| status.units) {
                 let unit = &view.unit.status;
                 if unit.phase != Phase::Serving && !lines.contains_key(&id) {
                     continue;

@@ -122,8 +122,7 @@ impl Source {
         let last_modified = names
             .iter()
             .max_by_key(modified_at)
-            .map(PathBuf::from)
-            .unwrap_or_default();
+            .map_or_default(PathBuf::from);
 
         let archive = scratch.path().join(SOURCE_FILE);
         let output = File::create(&archive).map_err(Failure::file("create", &archive))?;

@@ -94,7 +94,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             values,
             unset,
         } => context.block_on(edit::<ConfigSpec>(&client, application, |old| {
-            let mut spec = old.map(|old| old.spec).unwrap_or_default();
+            let mut spec = old.map_or_default(|old| old.spec);
             spec.values.retain(|key, _| !unset.contains(key));
             spec.values.extend(values.iter().cloned());
             Ok(spec)

@@ -174,8 +174,7 @@ async fn dry_run<K: Kind>(
     let old = client.resources::<K>().get_opt(name).await?;
     let labels = old
         .as_ref()
-        .map(|old| old.metadata.labels.clone())
-        .unwrap_or_default();
+        .map_or_default(|old| old.metadata.labels.clone());
     let document = json!({"metadata": {"labels": labels}, "spec": change(old.map(|old| old.spec))});
 
     let request = client.request(Method::PUT, &format!("/v1/{}/{name}", K::PLURAL));

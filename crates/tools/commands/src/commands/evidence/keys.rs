@@ -55,5 +55,5 @@ fn versions(context: &Context) -> Result<Vec<KeyVersion>, Failure> {
         .items
         .into_iter()
         .find(|key| key.name == KeyName::Evidence);
-    Ok(key.map(|key| key.versions).unwrap_or_default())
+    Ok(key.map_or_default(|key| key.versions))
 }

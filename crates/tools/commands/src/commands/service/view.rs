@@ -56,7 +56,7 @@ pub(super) fn status(args: &ViewArgs, context: &Context) -> Result<(), Failure> 
             ServiceMemberState::NotReady => Cell::new("not-ready", Tone::Bad),
             ServiceMemberState::Unknown => Cell::new("unknown", Tone::Warning),
         };
-        let host = member.host.map(|host| host.to_string()).unwrap_or_default();
+        let host = member.host.map_or_default(|host| host.to_string());
         members.row([
             member.name.into(),
             member.dc.to_string().into(),

@@ -1,6 +1,5 @@
 //! Fake control server that streams routing tables and records gateway reports.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -127,7 +126,7 @@ type ResponseBody = Either<Full<Bytes>, Stream>;
 async fn handle(
     request: Request<Incoming>,
     state: Arc<State>,
-) -> Result<Response<ResponseBody>, Infallible> {
+) -> Result<Response<ResponseBody>, !> {
     let path = request.uri().path().to_owned();
     if path.starts_with("/v1/routing/watch") {
         let (events, stream) = mpsc::channel(1);
@@ -172,12 +171,12 @@ struct Stream(mpsc::Receiver<Bytes>);
 
 impl Body for Stream {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         self.0
             .poll_recv(cx)
             .map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))

@@ -480,9 +480,7 @@ pub(crate) fn get(path: &str, customer: &str) -> String {
 
 /// A POST for a customer.
 pub(crate) fn post(path: &str, customer: &str, key: Option<&str>, body: &str) -> String {
-    let key = key
-        .map(|key| format!("idempotency-key: {key}\r\n"))
-        .unwrap_or_default();
+    let key = key.map_or_default(|key| format!("idempotency-key: {key}\r\n"));
     let length = body.len();
     format!(
         "POST {path} HTTP/1.1\r\nhost: shop\r\nx-customer: {customer}\r\n{key}content-length: {length}\r\n\r\n{body}"
