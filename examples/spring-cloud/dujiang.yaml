@@ -2,7 +2,7 @@
 name: shop
 owner: sales
 java:
-  version: 17
+  version: 25
   opentelemetry: true
   options: ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]  # a cheaper start, at the cost of peak throughput
 cpu_millis: 1000

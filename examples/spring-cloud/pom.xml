@@ -22,7 +22,7 @@
   </modules>
 
   <properties>
-    <java.version>17</java.version>
+    <java.version>25</java.version>
   </properties>
 
   <dependencyManagement>
@@ -45,7 +45,7 @@
       <dependency>
         <groupId>org.apache.dubbo</groupId>
         <artifactId>dubbo-spring-boot-starter</artifactId>
-        <version>3.3.6</version>
+        <version>3.3.7</version>
       </dependency>
       <dependency>
         <groupId>org.mybatis.spring.boot</groupId>

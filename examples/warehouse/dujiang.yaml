@@ -2,7 +2,7 @@
 name: warehouse
 owner: analytics
 java:
-  version: 17
+  version: 25
   options: ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 singleton: true  # a feed has one reader at a time
 database: true
