@@ -37,6 +37,11 @@ class Result:
             if not isinstance(getattr(self, member.name), member.type):
                 raise TypeError(f"{member.name} is not of the type {member.type.__name__}")
 
+    @classmethod
+    def read(cls, fields):
+        """Ignores unknown fields, such as those in the record of version 0.2."""
+        return cls(**{name: value for name, value in fields.items() if name in cls.__dataclass_fields__})
+
     def is_of_a_commit(self):
         return not self.commit.endswith("+")
 
@@ -48,7 +53,7 @@ class Record:
         try:
             document = json.loads(self._path.read_text()) if self._path.exists() else {}
             self._results = {
-                name: {profile: Result(**result) for profile, result in profiles.items()}
+                name: {profile: Result.read(result) for profile, result in profiles.items()}
                 for name, profiles in document.get("results", {}).items()
             }
             # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
