@@ -8,12 +8,12 @@ use std::{fmt, fs};
 use dujiang_service::files;
 use dujiang_service::text_file;
 use dujiang_types::keys::RevokedHolders;
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::CertificateParams;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
-use crate::crypto::{Fingerprint, stamp};
+use crate::crypto::{Fingerprint, new_key_pair, stamp};
 use crate::error::Error;
 use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 use crate::spiffe::SpiffeId;
@@ -359,7 +359,7 @@ impl fmt::Debug for SigningRequest {
 impl SigningRequest {
     /// Generates a new private key in memory, and the certificate signing request with which a CA can certify that key.
     pub fn new() -> Result<Self, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key_pair()?;
         let request = CertificateParams::default()
             .serialize_request(&key)?
             .pem()?;

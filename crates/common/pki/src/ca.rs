@@ -21,7 +21,7 @@ use time::OffsetDateTime;
 
 use crate::bundle::Bundle;
 use crate::ca_key::CaKey;
-use crate::crypto::Fingerprint;
+use crate::crypto::{Fingerprint, new_key_pair};
 use crate::error::Error;
 use crate::hsm::Hsm;
 use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
@@ -159,7 +159,7 @@ impl CertificateAuthority {
         purpose: &str,
         policy: IssuancePolicy,
     ) -> Result<Self, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key_pair()?;
         let certificate = ca_params(platform, purpose).self_signed(&key)?.pem();
         let version = CaVersion::new(&certificate, &key.serialize_pem(), None)?;
         Ok(Self::new(platform, vec![version], "", policy))
@@ -226,7 +226,7 @@ impl CertificateAuthority {
         addresses: &[IpAddr],
         lifetime: Duration,
     ) -> Result<Bundle, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key_pair()?;
         let certificate = self.certify(&key, name, addresses, &[], lifetime, None)?;
         let bundle = Bundle::new(certificate, self.certificate.clone(), key.serialize_pem());
 

@@ -23,6 +23,11 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
+/// Generates a key on the curve P-256, which the verifiers of tokens and releases expect.
+pub(crate) fn new_key_pair() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 pub(crate) fn random_key() -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
     SystemRandom::new()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use data_encoding::{BASE64, HEXLOWER};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose};
 use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use crate::crypto::{VERSIONS, provider};
+use crate::crypto::{VERSIONS, new_key_pair, provider};
 use crate::error::Error;
 
 const KEY_MARKER: &str = "-----BEGIN PRIVATE KEY";
@@ -32,7 +32,7 @@ impl EngineIdentity {
     /// Generates a new private key and a self-signed client certificate, with which the platform can authenticate to
     /// engines such as Incus.
     pub fn generate() -> Result<Self, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key_pair()?;
         let mut params = CertificateParams::default();
         params
             .distinguished_name

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use dujiang_service::files;
 use dujiang_types::HostId;
-use rcgen::{Issuer, KeyPair};
+use rcgen::Issuer;
 
 use crate::bundle::{Bundle, write_secret};
 use crate::ca::{CA_LIFETIME, ca_params, validity};
+use crate::crypto::new_key_pair;
 use crate::error::Error;
 use crate::pem::{self, CERTIFICATE};
 use crate::revocation;
@@ -186,7 +187,7 @@ fn write_revocations(identity: &Path, bundle: &Bundle) -> Result<(), Error> {
 
     let issuer = Issuer::new(
         ca_params(bundle.name()?.platform(), "revocations"),
-        KeyPair::generate()?,
+        new_key_pair()?,
     );
     let list = revocation::list_of(&hosts, &[], validity(CA_LIFETIME)).signed_by(&issuer)?;
     files::write_durably(&path, list.der(), files::MODE_SECRET).map_err(Error::file("write", &path))

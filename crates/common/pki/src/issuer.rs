@@ -12,6 +12,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
+use crate::crypto::new_key_pair;
 use crate::error::Error;
 
 /// Signs access tokens with a key that is used for nothing else.
@@ -26,7 +27,7 @@ impl TokenIssuer {
     /// Creates an issuer of access tokens with a new signing key, which is kept only in memory. `name` becomes the
     /// `iss` claim of its tokens.
     pub fn generate(name: String) -> Result<Self, Error> {
-        Self::new(name, &rcgen::KeyPair::generate()?)
+        Self::new(name, &new_key_pair()?)
     }
 
     pub(crate) fn new(name: String, key: &rcgen::KeyPair) -> Result<Self, Error> {

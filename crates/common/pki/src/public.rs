@@ -275,7 +275,7 @@ impl PublicAcceptor {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair};
+    use rcgen::CertificateParams;
     use rustls::pki_types::ServerName;
     use rustls::{ClientConfig, RootCertStore};
     use tokio_rustls::TlsConnector;
@@ -284,7 +284,7 @@ mod tests {
 
     /// A certificate for these names, and its key.
     fn self_signed(names: &[&str]) -> (String, String) {
-        let key = KeyPair::generate().unwrap();
+        let key = crate::crypto::new_key_pair().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let certificate = CertificateParams::new(names)
             .unwrap()

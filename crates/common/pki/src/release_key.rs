@@ -5,6 +5,7 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use crate::crypto::new_key_pair;
 use crate::error::Error;
 
 /// The length of an uncompressed P-256 point, with which its `SubjectPublicKeyInfo` ends (RFC 5480, section 2.2).
@@ -29,7 +30,7 @@ pub struct ReleaseKey {
 impl ReleaseKey {
     /// Generates a new key for signing releases, which is kept only in memory.
     pub fn generate() -> Result<Self, Error> {
-        let active = KeyPair::generate()?;
+        let active = new_key_pair()?;
         Ok(Self {
             versions: vec![active.public_key_raw().to_vec()],
             active,

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ca::{CaVersion, CertificateAuthority, IssuancePolicy, ca_params};
 use crate::ca_key::CaKey;
-use crate::crypto::{Fingerprint, random_key, stamp};
+use crate::crypto::{Fingerprint, new_key_pair, random_key, stamp};
 use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::hsm::{Hsm, HsmAlgorithm};
@@ -347,7 +347,7 @@ impl RootKeys {
                 Ok(KeyMaterial::of_secret(HEXLOWER.encode(&random_key())))
             }
             (KeyName::TokenSigning | KeyName::ReleaseSigning, _) => {
-                let key = KeyPair::generate()?;
+                let key = new_key_pair()?;
                 Ok(KeyMaterial::new(key.public_key_pem(), key.serialize_pem()))
             }
             (KeyName::Evidence, Some(label)) => {
@@ -382,7 +382,7 @@ impl RootKeys {
                 hsm: Arc::clone(hsm),
                 label,
             },
-            None => CaKey::Memory(Box::new(KeyPair::generate()?)),
+            None => CaKey::Memory(Box::new(new_key_pair()?)),
         };
 
         // OpenSSL finds issuers and revocation lists by name, so each version has its own.

@@ -88,7 +88,7 @@ impl TestCa {
 
     /// Issues a server certificate for DNS names. Returns the certificate and its private key, both in PEM.
     pub fn server_certificate(&self, dns_names: &[&str]) -> [String; 2] {
-        let key = rcgen::KeyPair::generate().expect("a key can be generated");
+        let key = crate::crypto::new_key_pair().expect("a key can be generated");
         let request = rcgen::CertificateParams::default()
             .serialize_request(&key)
             .and_then(|request| request.pem())

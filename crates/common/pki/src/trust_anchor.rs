@@ -2,10 +2,11 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, GeneralSubtree, IsCa, Issuer,
-    KeyPair, NameConstraints, SubjectPublicKeyInfo,
+    NameConstraints, SubjectPublicKeyInfo,
 };
 
 use crate::bundle::Bundle;
+use crate::crypto::new_key_pair;
 use crate::error::Error;
 use crate::spiffe::APPLICATION_DOMAIN;
 
@@ -48,6 +49,6 @@ fn constrained(der: &[u8]) -> Result<String, Error> {
     });
 
     let public_key = SubjectPublicKeyInfo::from_der(ca.public_key().raw)?;
-    let issuer = Issuer::new(params.clone(), KeyPair::generate()?);
+    let issuer = Issuer::new(params.clone(), new_key_pair()?);
     Ok(params.signed_by(&public_key, &issuer)?.pem())
 }

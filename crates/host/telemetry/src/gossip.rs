@@ -213,7 +213,10 @@ fn permit_only(anchor: &Pem, addresses: &BTreeSet<IpAddr>) -> Result<String, Err
     });
 
     let public_key = SubjectPublicKeyInfo::from_der(anchor.public_key().raw)?;
-    let issuer = Issuer::new(params.clone(), KeyPair::generate()?);
+    let issuer = Issuer::new(
+        params.clone(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     Ok(params.signed_by(&public_key, &issuer)?.pem())
 }
 
