@@ -314,7 +314,7 @@ impl Request {
 
         let request = self.client.http.request(self.method.clone(), url);
         let request = self.headers.iter().fold(request, |request, (name, value)| {
-            request.header(*name, value)
+            request.header(*name, value.as_bytes())
         });
         match &self.body {
             None => Ok(request),

@@ -137,7 +137,7 @@ mod tests {
         ]);
         let expected = "# HELP node_cpu_seconds Seconds\n# TYPE node_cpu_seconds counter\n\
             node_cpu_seconds_total{cpu=\"0\",mode=\"user\"} 1.5\n\
-            # HELP node_load1 Load\n# TYPE node_load1 gauge\nnode_load1{} 0.25\n# EOF\n";
+            # HELP node_load1 Load\n# TYPE node_load1 gauge\nnode_load1 0.25\n# EOF\n";
         assert_eq!(written.unwrap(), expected);
     }
 }

@@ -96,7 +96,7 @@ pub(crate) async fn deliver(
         .header(CONTENT_TYPE, "application/json")
         .body(body(receiver, notification)?);
     if let Some(authorization) = credential(receiver.authorization_file.as_ref())? {
-        request = request.header(AUTHORIZATION, authorization);
+        request = request.header(AUTHORIZATION, authorization.as_bytes());
     }
 
     check_response(request.send().await?).await

@@ -195,7 +195,7 @@ impl Upstream {
             copy_source,
         } = request;
         let value = |text: &str| {
-            HeaderValue::from_str(text)
+            HeaderValue::from_bytes(text.as_bytes())
                 .map_err(|_| Error::Invalid("a header contains a control character"))
         };
 

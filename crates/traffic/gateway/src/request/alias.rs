@@ -99,7 +99,7 @@ async fn resolve(
 ) -> Result<AliasTarget, AttemptResult> {
     let mut lookup = Request::get(path).header(header::HOST, "gateway");
     if let Some(key) = request.text(HEADER_IDEMPOTENCY_KEY) {
-        lookup = lookup.header(HEADER_IDEMPOTENCY_KEY, key);
+        lookup = lookup.header(HEADER_IDEMPOTENCY_KEY, key.as_bytes());
     }
 
     let (parts, ()) = lookup.body(()).map_err(|_| unresolved())?.into_parts();

@@ -198,7 +198,9 @@ fn policy_error(
         HeaderValue::from_static("application/grpc"),
     );
     headers.insert(GRPC_STATUS, status.into());
-    if let Ok(message) = HeaderValue::try_from(format!("{}: {}", problem.code, problem.detail)) {
+    if let Ok(message) =
+        HeaderValue::try_from(format!("{}: {}", problem.code, problem.detail).into_bytes())
+    {
         headers.insert("grpc-message", message);
     }
     if let Some(seconds) = problem.retry_after {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use dujiang_api::application::features::JobSpec;
 use dujiang_outbox::{
     Attempt, Backend, Envelope, JOBS, LAST_POSITION, Queues, RelayError, Settings,
@@ -332,7 +332,7 @@ impl UnitRelay<'_> {
 
     async fn send(&self, message: &Envelope) -> Result<Response<Body>, Attempt> {
         let Primary { unit, epoch, .. } = self.primary;
-        let headers = request_headers(message)?;
+        let headers = request_headers(message.id.to_string(), &message.headers)?;
         let body = message.body.clone();
 
         if let Some(upstream) = self.upstream
@@ -378,14 +378,16 @@ fn is_due(job: &JobSpec, last: Timestamp, now: Timestamp) -> bool {
     job.next_after(last).is_ok_and(|next| next <= now)
 }
 
-fn request_headers(message: &Envelope) -> Result<HeaderMap, Attempt> {
-    let mut declared: BTreeMap<String, String> = serde_json::from_str(&message.headers)
-        .map_err(|error| Attempt::give_up(error.to_string()))?;
-    declared.insert(HEADER_IDEMPOTENCY_KEY.to_owned(), message.id.to_string());
+fn request_headers(id: String, declared: &str) -> Result<HeaderMap, Attempt> {
+    let mut declared: BTreeMap<String, String> =
+        serde_json::from_str(declared).map_err(|error| Attempt::give_up(error.to_string()))?;
+    declared.insert(HEADER_IDEMPOTENCY_KEY.to_owned(), id);
 
     let mut headers = HeaderMap::new();
     for (name, value) in &declared {
-        let Some((parsed, value)) = name.parse::<HeaderName>().ok().zip(value.parse().ok()) else {
+        // `from_str` refuses text that is not ASCII.
+        let value = HeaderValue::from_bytes(value.as_bytes());
+        let (Ok(parsed), Ok(value)) = (name.parse::<HeaderName>(), value) else {
             return Err(Attempt::give_up(format!("the header {name:?} is invalid")));
         };
         headers.insert(parsed, value);
@@ -420,4 +422,18 @@ async fn problem_detail(body: Body) -> Option<String> {
     let problem: Problem = serde_json::from_slice(&body).ok()?;
 
     Some(format!(": {}", problem.detail.escape_debug()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sends_chinese_headers_but_no_line_breaks() {
+        let headers = request_headers("1".to_owned(), r#"{"x-branch": "峨眉"}"#)
+            .ok()
+            .unwrap();
+        assert_eq!(headers["x-branch"].as_bytes(), "峨眉".as_bytes());
+        assert!(request_headers("1".to_owned(), r#"{"x-branch": "a\nb"}"#).is_err());
+    }
 }

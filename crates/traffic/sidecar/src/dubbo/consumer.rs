@@ -78,7 +78,10 @@ async fn call(request: &Frame, handler: &Handler) -> Result<Option<Frame>, Probl
         .header(header::CONTENT_TYPE, frame::MEDIA_TYPE)
         .header(header::CONTENT_LENGTH, request.size());
     for name in ATTACHED_HEADERS {
-        if let Some(Ok(value)) = attachments.get(name).copied().map(HeaderValue::from_str) {
+        if let Some(Ok(value)) = attachments
+            .get(name)
+            .map(|text| HeaderValue::from_bytes(text.as_bytes()))
+        {
             http = http.header(name, value);
         }
     }

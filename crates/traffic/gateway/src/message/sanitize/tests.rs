@@ -7,7 +7,7 @@ use super::*;
 fn parts(method: &str, target: &str, headers: &[(&str, &str)]) -> request::Parts {
     let mut builder = http::Request::builder().method(method).uri(target);
     for (name, value) in headers {
-        builder = builder.header(*name, *value);
+        builder = builder.header(*name, value.as_bytes());
     }
     builder.body(()).unwrap().into_parts().0
 }
