@@ -48,8 +48,6 @@ const ACCOUNTS: u32 = 60;
 /// Why the binaries under test could not be built.
 #[derive(Debug, thiserror::Error)]
 enum BuildError {
-    #[error("the test binary has no parent directory")]
-    NoParent,
     #[error("the test is not in a target directory")]
     OutsideTarget,
     #[error("{stderr}")]
@@ -649,15 +647,11 @@ pub fn binaries() -> Result<PathBuf, Failure> {
 }
 
 fn build() -> Result<PathBuf, BuildError> {
-    // Tests are in TARGET/PROFILE/deps, binaries in TARGET/PROFILE.
+    // Binaries are in TARGET/PROFILE, and tests somewhere below.
     let test = std::env::current_exe()?;
-    let dir = test.parent().ok_or(BuildError::NoParent)?;
-    let profile = if dir.ends_with("deps") {
-        dir.parent()
-    } else {
-        Some(dir)
-    };
-
+    let profile = test
+        .ancestors()
+        .find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
     let profile = profile.ok_or(BuildError::OutsideTarget)?;
     let target = profile.parent().ok_or(BuildError::OutsideTarget)?;
     let mut command =
