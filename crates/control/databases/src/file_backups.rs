@@ -1,7 +1,7 @@
 //! The schedule and the retention that the restic backups of volumes, buckets and services share.
 
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiResult, rejected};
 use jiff::{SignedDuration, Timestamp};

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
+use crate::backup::file_backup::FileBackup;
 use crate::resource::Empty;
-use crate::storage::file_backup::FileBackup;
 use crate::{AccessClass, Kind};
 
 /// What deleting a resource would affect. Resources are listed as `PLURAL/NAME`.

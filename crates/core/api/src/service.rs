@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::application::member_set::MemberSetSpec;
+use crate::backup::file_backup::FileBackup;
 use crate::operation::Target;
-use crate::storage::file_backup::FileBackup;
 use crate::{Condition, Resource, params};
 
 /// The condition that is true while a write of an application can commit.

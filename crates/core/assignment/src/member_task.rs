@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::storage::file_backup::FileBackup;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_types::versioned_secret::VersionedSecret;
 use dujiang_types::{AppId, OperationId};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! The task with which a host of the object store backs up or restores a volume or a bucket.
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::storage::file_backup::FileBackup;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_types::versioned_secret::VersionedSecret;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

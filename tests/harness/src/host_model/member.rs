@@ -4,8 +4,8 @@ use dujiang_api::application::instances::InstanceSet;
 use dujiang_api::application::member_set::{
     CLUSTER_SECRET, MemberConfiguration, MemberHealth, MemberReport, MemberSetStatus,
 };
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::protocol::report::Dependency;
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_assignment::Assignment;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::TaskError;

@@ -1,7 +1,7 @@
 //! A fake S3 gateway, which creates and erases buckets instantly.
 
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::storage::bucket::{BucketPhase, BucketUsage};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{BucketReport, StorageAssignment, StorageReport};
 use dujiang_client::tasks::TaskError;

@@ -1,8 +1,8 @@
 //! Keeps the last backup of a bucket, a volume or a service restorable, after the purge has removed its list of backups.
 
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::resource::Empty;
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::{Document, Object};
 use dujiang_store::Txn;
 use dujiang_types::scope::{name_of, sibling_id};

@@ -2,10 +2,10 @@
 
 use dujiang_access::Action;
 use dujiang_api::Object;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::volume_task::VolumeAction;
 use dujiang_control_core::cache::ResourceCache;

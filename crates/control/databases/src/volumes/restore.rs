@@ -9,10 +9,10 @@
 //! The final backup of a purged volume or bucket is restored in the same way, and without the databases.
 
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::{Kind as _, Object};

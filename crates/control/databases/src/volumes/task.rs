@@ -1,8 +1,8 @@
 //! Runs the task that backs up or restores a volume or a bucket, on a host of the object store.
 
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::storage::bucket::{BucketBacked, BucketSpec};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::volume_task::{Additions, VolumeAction, VolumeTask};

@@ -3,9 +3,9 @@
 
 use dujiang_access::Action;
 use dujiang_api::application::member_set::DataScript;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::BackupService;
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;

@@ -3,12 +3,12 @@
 
 use dujiang_access::Action;
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::storage::cache::{
     BackupCache, Cache, CacheReport, DurableCacheSpec, RestoreCache,
 };
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::member_task::{MemberAction, MemberTask};
 use dujiang_control_core::Cluster;

@@ -2,9 +2,9 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::service::Service;
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_store::Txn;
 

@@ -2,9 +2,9 @@
 
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::ServiceSpec;
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;

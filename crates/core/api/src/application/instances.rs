@@ -22,7 +22,7 @@ use crate::application::process::{
     GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB,
 };
 use crate::application::singleton::SingletonStatus;
-use crate::storage::file_backup::FileBackup;
+use crate::backup::file_backup::FileBackup;
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
 pub const INSTANCES_MAX: u16 = 32;

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::storage::file_backup::FileBackup;
+use crate::backup::file_backup::FileBackup;
 
 /// The prefix of the keys in an application's `Secret` that the platform writes, and that no client can change.
 pub const RESERVED_SECRET_PREFIX: &str = "dujiang.";

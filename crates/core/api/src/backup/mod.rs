@@ -1,6 +1,7 @@
 //! The `BackupRepository` kind: where the backups and archived WAL of units are stored, and on what schedule.
 
 pub mod archive;
+pub mod file_backup;
 
 use std::path::{Component, Path, PathBuf};
 

@@ -8,8 +8,8 @@ use utoipa::ToSchema;
 
 pub use crate::application::features::BucketSpec;
 use crate::application::{Application, ApplicationSpec};
+use crate::backup::file_backup::FileBackup;
 use crate::config::attributes_of;
-use crate::storage::file_backup::FileBackup;
 use crate::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_types::ScopeLevel;
 

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::application::ApplicationSpec;
+use crate::backup::file_backup::FileBackup;
 use crate::host::HostSpec;
 use crate::operation::Target;
-use crate::storage::file_backup::FileBackup;
 use crate::{AccessClass, Condition, ConditionStatus, Kind, Object, Reference, params};
 
 /// The condition that is true while the primary accepts commands.

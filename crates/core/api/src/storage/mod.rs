@@ -2,6 +2,5 @@
 
 pub mod bucket;
 pub mod cache;
-pub mod file_backup;
 pub mod object_store;
 pub mod replicated_volume;

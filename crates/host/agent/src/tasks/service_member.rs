@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use dujiang_api::application::member_set::DataScript;
-use dujiang_api::storage::file_backup::FileBackup;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_members::{NotUtf8, Purpose, Request, Server, Tunnel, run_script};

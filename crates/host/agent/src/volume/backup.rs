@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use dujiang_api::storage::file_backup::FileBackup;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::storage::replicated_volume::MARKER_FILE;
 use dujiang_assignment::volume_task::{VolumeAction, VolumeTask};
 use dujiang_assignment::{StorageAssignment, VolumeState};

@@ -6,7 +6,7 @@
 use std::io;
 use std::process::Stdio;
 
-use dujiang_api::storage::file_backup::FileBackup;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_assignment::volume_task::VolumeTask;
 use dujiang_service::watchdog;
 use jiff::Timestamp;

@@ -2,8 +2,8 @@
 
 use dujiang_api::ConditionStatus;
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::service::{Service, ServiceMemberState, ServiceSpec};
-use dujiang_api::storage::file_backup::FileBackup;
 use dujiang_types::{AppId, Failure};
 
 use crate::context::Context;
