@@ -61,7 +61,12 @@ fn options(has_strict_booleans: bool) -> serde_saphyr::Options {
         // Templates and editors write `port: "8080"`.
         coerce_quoted_scalars: true,
         // One anchor may serve any number of aliases, as in a mapping's rules. The limit on nodes bounds their expansion.
-        budget: serde_saphyr::budget! { max_documents: DOCUMENTS_MAX, enforce_alias_anchor_ratio: false },
+        budget: serde_saphyr::budget! {
+            max_documents: DOCUMENTS_MAX,
+            max_nodes: 250_000,
+            max_depth: 64,
+            enforce_alias_anchor_ratio: false,
+        },
     }
 }
 
