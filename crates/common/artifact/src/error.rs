@@ -17,7 +17,7 @@ pub(crate) fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum JunitError {
-    #[error("invalid XML: {error}")]
+    #[error("invalid XML: {}", dujiang_types::error::chain(.error))]
     Xml { error: quick_xml::Error },
     #[error("the report is truncated or has no test case")]
     Incomplete,

@@ -129,7 +129,7 @@ impl Inventory {
 pub enum ReadError {
     #[error("invalid JSON: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("invalid XML: {0}")]
+    #[error("invalid XML: {}", dujiang_types::error::chain(.0))]
     Xml(#[from] quick_xml::Error),
     #[error("invalid TOML in line {line}: {message}")]
     Toml { line: usize, message: String },

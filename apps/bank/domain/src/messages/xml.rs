@@ -201,6 +201,11 @@ fn xml_error(code: MessageErrorCode, detail: String) -> MessageErrors {
     .into()
 }
 
+/// The parser's errors name their cause only in their source.
+fn unparsable(error: impl Into<quick_xml::Error>) -> MessageErrors {
+    malformed(dujiang_types::error::chain(&error.into()))
+}
+
 fn malformed(error: impl std::fmt::Display) -> MessageErrors {
     xml_error(
         MessageErrorCode::XmlMalformed,
@@ -238,7 +243,7 @@ impl Parser {
                 quick_xml::Error::IllFormed(IllFormedError::UnclosedReference) => {
                     malformed(ESCAPE_AMPERSAND)
                 }
-                other => malformed(other),
+                other => unparsable(other),
             })?;
             match event {
                 Event::Start(start) => self.begin(&resolved, &start)?,
@@ -272,14 +277,14 @@ impl Parser {
     }
 
     fn check_declaration(&self, declaration: &BytesDecl<'_>) -> Result<(), MessageErrors> {
-        let version = declaration.version().map_err(malformed)?;
+        let version = declaration.version().map_err(unparsable)?;
         if version != "1.0" {
             return Err(malformed(format!("XML version {}", quote(&version))));
         }
 
         // Some bytes are valid in several encodings, as different characters. If the declaration contradicts what was
         // read, either can be wrong, and a wrong choice would book garbled text.
-        if let Some(declared) = declaration.encoding().transpose().map_err(malformed)?
+        if let Some(declared) = declaration.encoding().transpose().map_err(unparsable)?
             && let Some(read) = self.guessed_encoding
             && family(&declared) != Some(read)
         {
@@ -367,11 +372,11 @@ impl Parser {
                 return Err(xml_error(MessageErrorCode::XmlTooLarge, detail));
             }
 
-            let attribute = attribute.map_err(malformed)?;
+            let attribute = attribute.map_err(unparsable)?;
             let key = attribute.key.into_inner();
             let value = attribute
                 .normalized_value(XmlVersion::Implicit1_0)
-                .map_err(malformed)?;
+                .map_err(unparsable)?;
             if let Some(character) = value
                 .chars()
                 .find(|character| !is_allowed(*character) || *character == '<')
@@ -439,7 +444,7 @@ fn family(label: &str) -> Option<&'static str> {
 
 /// Resolves a predefined entity or a numeric character reference.
 fn resolve(reference: &BytesRef<'_>) -> Result<char, MessageErrors> {
-    if let Some(character) = reference.resolve_char_ref().map_err(malformed)? {
+    if let Some(character) = reference.resolve_char_ref().map_err(unparsable)? {
         return if is_allowed(character) {
             Ok(character)
         } else {

@@ -5,6 +5,12 @@ use dujiang_bank_domain::messages::{MessageErrorCode, pain001, xml};
 use super::samples::{WAGES, assert_error, cleared, terms, wages};
 
 #[test]
+fn names_the_expected_end_tag() {
+    let errors = wages("</GrpHdr>", "</PmtInf>").unwrap_err();
+    assert!(errors.to_string().contains("</GrpHdr>"), "{errors}");
+}
+
+#[test]
 #[expect(clippy::too_many_lines, reason = "one table of cases")]
 fn rejects_unsafe_xml() {
     let laughs = "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
