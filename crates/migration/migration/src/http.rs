@@ -64,7 +64,7 @@ impl Endpoints {
             let mut request = self
                 .client
                 .request(method.clone(), format!("{url}{path}"))
-                .header(HEADER_IDEMPOTENCY_KEY, &key);
+                .header(HEADER_IDEMPOTENCY_KEY, key.as_bytes());
             if let Some(token) = &self.token {
                 request = request.bearer_auth(token);
             }

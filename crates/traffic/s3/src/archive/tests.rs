@@ -102,7 +102,7 @@ async fn start(dir: &Path, objects: &Objects) -> impl Fn(&str) -> Archive {
 async fn restores_content_and_metadata_and_refuses_a_damaged_archive() {
     let mut headers = HeaderMap::new();
     headers.insert(METADATA[0], "image/png".parse().unwrap());
-    headers.insert(METADATA[1], "李".parse().unwrap());
+    headers.insert(METADATA[1], "李".as_bytes().try_into().unwrap());
     let photo = (headers, Bytes::from_static(b"null\n\xff"));
 
     let objects = Objects::default();

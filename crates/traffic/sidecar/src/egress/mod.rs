@@ -248,7 +248,8 @@ pub(crate) fn request(
         target.strip_prefix('/').unwrap_or(target)
     ))
     .ok();
-    let url = url.filter(|url| path.is_empty() || url.path() == path);
+    // Clients send `^` as it is, and the parser encodes it.
+    let url = url.filter(|url| path.is_empty() || url.path() == path.replace('^', "%5E"));
     let url = url.ok_or_else(|| {
         Problem::new(
             Code::RequestInvalid,
