@@ -45,7 +45,7 @@ async fn reports_sent(cluster: &Cluster) -> f64 {
     let response = client.build().unwrap().get(url).send().await.unwrap();
     let metrics = response.text().await.unwrap();
     let mut lines = metrics.lines();
-    let count = lines.find_map(|line| line.strip_prefix("dujiang_agent_reports_sent_total{} "));
+    let count = lines.find_map(|line| line.strip_prefix("dujiang_agent_reports_sent_total "));
     count.unwrap().parse().unwrap()
 }
 
