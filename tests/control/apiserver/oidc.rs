@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
-use dujiang_harness::browser::{Browser, create_user};
+use dujiang_harness::browser::{Browser, create_user, signed_in};
 use dujiang_harness::server::{TestServer, problem};
 use dujiang_types::Code;
 use reqwest::Method;
@@ -133,6 +133,19 @@ async fn signs_in_through_oidc() {
     assert_eq!(login(&console, "wang").await.status.code(), Some(3));
     let wang = login_to(&console, "wang.fang@bank.example", "wang").await;
     assert!(wang.status.success(), "{wang:?}");
+
+    // An account that is in use gives the same answer as a missing account, until it has a provider name.
+    signed_in(&server, address, "zhou", &["operator"]).await;
+    let namesake = login(&console, "zhou").await;
+    assert_eq!(namesake.status.code(), Some(3), "{namesake:?}");
+    assert_eq!(
+        String::from_utf8_lossy(&namesake.stdout).replace("\"zhou\"", "\"li\""),
+        String::from_utf8_lossy(&stranger.stdout)
+    );
+    let zhou = json!({"roles": ["operator"], "provider_name": "zhou"});
+    server.put("/v1/users/zhou", &zhou).await;
+    let zhou = login(&console, "zhou").await;
+    assert!(zhou.status.success(), "{zhou:?}");
 
     // A forged authorization code is rejected.
     let forged = json!({"code": "made-up", "verifier": "v".repeat(64), "nonce": "n"});

@@ -3,6 +3,8 @@
 //! The platform's provider signs in the platform's users. A tenant's provider signs in only that tenant's members: the
 //! name `li` from the provider of `emei` means the account `li@emei`. A name such as `li.wei@bank.example` or `10023`
 //! means the account that has this name as its `provider_name`.
+//!
+//! People can often choose their name at a provider, so an account's own name binds only an account that nobody has used.
 
 use axum::extract::{Extension, Query, State};
 use axum::http::HeaderMap;
@@ -28,6 +30,9 @@ use crate::authn::oidc::{Error, OidcCallback, OidcIdentity, OidcRedirect, TENANT
 use crate::authn::sessions::SignIn;
 use crate::authn::{devices, sessions};
 use crate::state::App;
+
+/// The administrator that the installer creates. The account is meant for a password, even if nobody has used it yet.
+const FIRST_USER: &str = "admin";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -92,11 +97,12 @@ pub(super) async fn complete(
     let user;
     (attempt.name, user) = find_user(&app, tenant, &identity).await?;
     let Some(user) = user else {
+        // Every cause has the same answer, which therefore does not reveal whether the account exists.
         attempt.reject(&app, Code::NotAdmitted).await?;
         return Err(ApiError::new(
             Code::NotAdmitted,
             format!(
-                "{:?} is not an enabled user of this platform; an administrator can create the user, or set it as a user's provider name",
+                "no enabled user accepts single sign-on as {:?}; an administrator can create the user, or set this name as an existing user's provider name, even if it is that user's own name",
                 identity.name
             ),
         ));
@@ -153,7 +159,7 @@ fn unavailable(error: &Error) -> ApiError {
 }
 
 /// Finds the account for an identity that the OIDC provider of `tenant`, or of the platform, has confirmed. Returns the
-/// name for the audit log, and the account unless it is missing, disabled, a service account, or bound to another subject.
+/// name for the audit log, and the account if it exists and [`admits`] the identity.
 async fn find_user(
     app: &App,
     tenant: Option<&str>,
@@ -172,19 +178,25 @@ async fn find_user(
     };
 
     let user = users::get(store, &name).await?;
-    let user = user.filter(|Stored { value, .. }| {
-        // At the provider, the name of an account with a provider name may belong to another person.
-        let has_name = value
-            .provider_name
-            .as_ref()
-            .is_none_or(|name| *name == identity.name);
-        let is_same = value
-            .subject
-            .as_ref()
-            .is_none_or(|subject| *subject == identity.subject);
-        has_name && is_same && !value.service && !value.disabled
-    });
+    let user = user.filter(|user| admits(&name, &user.value, identity));
     Ok((name, user))
+}
+
+/// Whether `identity` may sign in to the account `name`, which was found by the identity's name.
+fn admits(name: &str, user: &User, identity: &OidcIdentity) -> bool {
+    // At the provider, the name of an account with a provider name may belong to another person.
+    let has_name = user
+        .provider_name
+        .as_ref()
+        .is_none_or(|provider_name| *provider_name == identity.name);
+    // Only an activated user can have a second factor. The account stays activated after a reset.
+    let is_new = !user.is_activated() && name != FIRST_USER;
+    let is_owner = match &user.subject {
+        Some(subject) => *subject == identity.subject,
+        None => is_new || user.provider_name.is_some(),
+    };
+
+    has_name && is_owner && !user.service && !user.disabled
 }
 
 /// Returns the transaction that binds the user to the provider's subject ID at the first OIDC login, and the updated
@@ -222,4 +234,73 @@ fn bind_subject(
         .put(key, codec::encode(&value)?);
 
     Ok((txn, Stored { value, revision }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Whether the provider's user `name` may sign in to a new account of that name, which has had these `changes`.
+    fn is_admitted(name: &str, changes: &Value) -> bool {
+        let mut record = json!({
+            "display": "", "roles": [], "disabled": false, "password": "hash", "must_change": true,
+            "generation": Uuid::nil(), "created_at": "2026-01-01T00:00:00Z",
+        });
+        for (field, value) in changes.as_object().unwrap() {
+            record[field] = value.clone();
+        }
+
+        let identity = OidcIdentity {
+            name: name.to_owned(),
+            subject: "issuer 1".to_owned(),
+            has_second_factor: true,
+        };
+        admits(name, &serde_json::from_value(record).unwrap(), &identity)
+    }
+
+    #[test]
+    fn own_name_binds_only_an_unused_account() {
+        assert!(is_admitted("li", &json!({})));
+
+        let own_password = json!({"must_change": false, "activated": true});
+        let without_flag = json!({"must_change": false});
+        let reset = json!({"activated": true});
+        let restored = json!({"must_change": false, "activated": true, "password": ""});
+        for (name, mut account) in [
+            ("li", own_password),
+            ("li", without_flag),
+            ("li", reset),
+            ("li", restored),
+            ("admin", json!({})),
+        ] {
+            assert!(!is_admitted(name, &account), "{name}: {account}");
+
+            account["provider_name"] = json!("another");
+            assert!(!is_admitted(name, &account), "{name}: {account}");
+
+            account["provider_name"] = json!(name);
+            assert!(is_admitted(name, &account), "{name}: {account}");
+        }
+    }
+
+    #[test]
+    fn bound_account_admits_only_its_subject() {
+        let mut account = json!({"must_change": false, "activated": true, "subject": "issuer 1"});
+        assert!(is_admitted("admin", &account));
+
+        account["subject"] = json!("issuer 2");
+        account["provider_name"] = json!("admin");
+        assert!(!is_admitted("admin", &account));
+    }
+
+    #[test]
+    fn provider_name_opens_no_disabled_or_service_account() {
+        for field in ["disabled", "service"] {
+            let mut account = json!({"provider_name": "li"});
+            account[field] = json!(true);
+            assert!(!is_admitted("li", &account), "{field}");
+        }
+    }
 }
