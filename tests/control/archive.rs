@@ -37,9 +37,12 @@ const RETENTION_DAYS: u16 = 3_660;
 
 async fn use_repository(server: &TestServer, directory: &str, retention_days: u16) -> PathBuf {
     let path = server.files.join(directory);
-    fs::create_dir_all(&path).unwrap();
+    let mut spec = json!({"path": path, "archive": {"retention_days": retention_days}});
+    if !path.exists() {
+        fs::create_dir_all(&path).unwrap();
+        spec["identity"] = json!("new");
+    }
 
-    let spec = json!({"path": path, "archive": {"retention_days": retention_days}});
     server
         .put("/v1/backuprepositories/archive", &json!({"spec": spec}))
         .await;

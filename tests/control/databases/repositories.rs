@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use dujiang_harness::fake_hosts;
 use dujiang_harness::fleet::UNIT;
-use dujiang_harness::server::TestServer;
+use dujiang_harness::server::{TestServer, problem};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -47,9 +48,52 @@ async fn identity_changes_only_on_request() {
 
     let second = apply(&server, json!({"path": dir, "identity": "new"})).await;
     assert_ne!(second, first);
-    assert_eq!(marked(&dir), Some(second));
+    assert_eq!(marked(&dir).as_ref(), Some(&second));
 
-    assert_eq!(apply(&server, json!({"path": away})).await, first);
+    // A move must state the identity, and does not mark an empty directory.
+    let empty = parent.path().join("empty");
+    fs::create_dir(&empty).unwrap();
+    let unstated = json!({"spec": {"path": empty}});
+    let refusal = problem(server.try_put(PATH, &unstated).await).await;
+    assert!(refusal.detail.contains(&second), "{refusal}");
+    let stated = json!({"path": empty, "identity": second});
+    assert_eq!(apply(&server, stated).await, second);
+    assert_eq!(marked(&empty), None);
+
+    let adopted = apply(&server, json!({"path": away, "identity": "new"})).await;
+    assert_eq!(adopted, first);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn added_archive_must_say_what_happens_to_the_archived_objects() {
+    const DEFAULT: &str = "/v1/backuprepositories/default";
+    const ARCHIVE: &str = "/v1/backuprepositories/archive";
+
+    for is_copy in [true, false] {
+        let server = TestServer::paused().await;
+        let old = tempfile::tempdir().unwrap();
+        let new = tempfile::tempdir().unwrap();
+        server
+            .put(DEFAULT, &json!({"spec": {"path": old.path()}}))
+            .await;
+        server.settle().await;
+        server.advance(Duration::from_secs(60)).await;
+
+        let archive = |identity: &str| json!({"spec": {"path": new.path(), "identity": identity}});
+        for unsafe_spec in [json!({"spec": {"path": new.path()}}), archive("another")] {
+            let refusal = problem(server.try_put(ARCHIVE, &unsafe_spec).await).await;
+            assert!(refusal.detail.contains("would hide"), "{refusal}");
+        }
+
+        let known = marked(old.path()).unwrap();
+        let identity = if is_copy { known.as_str() } else { "new" };
+        server.put(ARCHIVE, &archive(identity)).await;
+        server.settle().await;
+
+        // Only `new` accepts a location to which nothing was copied.
+        assert_eq!(marked(new.path()).is_none(), is_copy);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,7 +112,7 @@ async fn only_an_unused_repository_can_be_deleted() {
     server
         .put(archive, &json!({"spec": {"path": dir.path()}}))
         .await;
-    server.advance(std::time::Duration::from_secs(1)).await;
+    server.advance(Duration::from_secs(1)).await;
     let (status, body) = delete(&server, archive).await;
     assert!(status == 409 && body.contains("store backups"), "{body}");
 

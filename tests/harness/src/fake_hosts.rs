@@ -70,14 +70,14 @@ pub async fn start_in(server: &TestServer, world: World) -> FakeHosts {
     hosts
 }
 
-/// Makes `dir` the backup repository of the units. The archive's repository points to a missing directory, so that
-/// tests do not spend time on backups of the control store.
+/// Makes `dir` the backup repository of the units, whatever `dir` holds. The archive's repository points to a missing
+/// directory, so that tests do not spend time on backups of the control store.
 pub async fn add_repository(server: &TestServer, dir: &Path) {
     for (name, path) in [("archive", Path::new("/backups")), ("default", dir)] {
         server
             .put(
                 &format!("/v1/backuprepositories/{name}"),
-                &json!({"spec": {"path": path}}),
+                &json!({"spec": {"path": path, "identity": "new"}}),
             )
             .await;
     }

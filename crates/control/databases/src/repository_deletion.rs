@@ -45,7 +45,7 @@ impl AdmissionStep for KeepUsedRepository {
         let cluster = context.unguarded();
         let is_archive = repository_of(cluster)?.is_some_and(|archive| archive.id() == name);
         let state = ArchiveState::read(cluster).await?;
-        if is_archive && state.is_some_and(|state| state.archived_at.is_some()) {
+        if is_archive && state.is_some_and(|state| state.has_objects()) {
             return Err(rejected(format!(
                 "{name} holds the control plane's archived records, store backups and disk backups; to move them, copy the repository and change its location"
             )));

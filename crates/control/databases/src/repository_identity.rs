@@ -1,8 +1,8 @@
 //! Gives each backup repository an identity, by which all its writers recognize its directory or its prefix in a bucket.
 //!
-//! 1. Admission sets `spec.identity` to `new` when a repository is created or moves to another directory, and otherwise
-//!    keeps the stored value. A mistyped directory does not exist, but a mistyped prefix is merely empty. A move to
-//!    another place in S3 must therefore state the identity.
+//! 1. Admission sets `spec.identity` to `new` when a repository is created, and otherwise keeps the stored value. A
+//!    mount point or a mistyped prefix is merely empty, so a move must state the identity. So must a repository
+//!    `archive` that takes over the archive from `default`.
 //! 2. The controller adopts the identity that the location already has, as after the restore of a whole platform, or
 //!    writes a new identity there. It then records the identity in the spec.
 //!
@@ -10,11 +10,13 @@
 
 use std::time::Duration;
 
+use dujiang_api::backup::archive::ARCHIVE_REPOSITORY;
 use dujiang_api::backup::{BackupRepositorySpec, NEW_IDENTITY};
 use dujiang_api::{Kind as _, Object};
 use dujiang_backup::{Error, Repository};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::archive::{ArchiveState, repository_of};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::kinds::DatabaseSpec;
@@ -35,16 +37,33 @@ fn location(spec: &Value) -> [&Value; 3] {
     ]
 }
 
-/// Keeps a repository's identity when a write omits it, and asks for a new identity at a new location.
+/// Refuses the creation of the repository `archive` while `default` holds the archive, unless the `written` identity is
+/// the identity of `default`, or `new`. Nothing reads the archive in `default` afterwards.
+async fn check_takeover(cluster: &Cluster, written: Option<&str>) -> ApiResult<()> {
+    let state = ArchiveState::read(cluster).await?;
+    if written == Some(NEW_IDENTITY) || !state.is_some_and(|state| state.has_objects()) {
+        return Ok(());
+    }
+
+    match repository_of(cluster)? {
+        Some(holder) if written.is_none() || written != holder.spec.known_identity() => {
+            Err(rejected(
+                "spec.identity: the repository `default` holds the archived records, store backups and disk backups, which `archive` would hide; copy `_control/` and `_identity` to the new location and set the field to the identity of `default`, or set it once to `new` to begin without them",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Keeps a repository's identity when a write omits it, and asks for the identity when backups move.
 pub(crate) struct KeepIdentity;
 
 impl AdmissionStep for KeepIdentity {
     async fn admit(
         &self,
-        _: &AdmissionContext<'_>,
+        context: &AdmissionContext<'_>,
         request: &mut AdmissionRequest<'_>,
     ) -> ApiResult<()> {
-        let old = request.old.as_ref();
         let Some(new) = request.new.as_mut() else {
             return Ok(());
         };
@@ -52,31 +71,31 @@ impl AdmissionStep for KeepIdentity {
             return Ok(());
         }
 
-        let stored = old.and_then(|old| old.spec.get(FIELD));
-        let written = new.spec.get(FIELD);
-        if written.is_some() && written != stored {
+        let written = new.spec[FIELD].as_str();
+        if request.old.is_none() && request.name == ARCHIVE_REPOSITORY {
+            check_takeover(context.unguarded(), written).await?;
+        }
+        // The writers check that the location has the stated identity.
+        if written.is_some() {
             return Ok(());
         }
 
-        let at_same_place = old.filter(|old| location(&old.spec) == location(&new.spec));
-        match (at_same_place, stored) {
-            // The writers check that the stated identity is at the new place.
-            (None, Some(stored)) if *stored != NEW_IDENTITY && !new.spec["s3"].is_null() => {
-                if written.is_none() {
-                    let identity = stored.as_str().unwrap_or_default();
-                    return Err(rejected(format!(
-                        "spec.identity: the repository's location changes; set the field to `{identity}` if the new location has the repository's data, or once to `new` to begin without the earlier backups"
-                    )));
-                }
-            }
-            (None, _) => new.spec[FIELD] = json!(NEW_IDENTITY),
-            (Some(old), Some(stored)) => {
-                new.spec[FIELD] = stored.clone();
-                if new.spec == old.spec {
-                    new.metadata.generation = old.metadata.generation;
-                }
-            }
-            (Some(_), None) => {}
+        let Some(old) = &request.old else {
+            new.spec[FIELD] = json!(NEW_IDENTITY);
+            return Ok(());
+        };
+        let Some(identity) = old.spec[FIELD].as_str() else {
+            return Ok(());
+        };
+        if identity != NEW_IDENTITY && location(&old.spec) != location(&new.spec) {
+            return Err(rejected(format!(
+                "spec.identity: the repository's location changes; set the field to `{identity}` if the new location has the repository's data, or once to `new` to begin without the earlier backups"
+            )));
+        }
+
+        new.spec[FIELD] = json!(identity);
+        if new.spec == old.spec {
+            new.metadata.generation = old.metadata.generation;
         }
         Ok(())
     }

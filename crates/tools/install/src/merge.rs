@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::application::ApplicationSpec;
-use dujiang_api::backup::archive::ArchiveSchedule;
+use dujiang_api::backup::archive::{ARCHIVE_REPOSITORY, ArchiveSchedule};
 use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::{Host, HostSpec, HostStatus};
@@ -182,7 +182,10 @@ fn desired_resources(manifest: &Manifest, data: &DataDir) -> Result<Vec<Document
 
     resources.sort_by_key(|resource| {
         let rank = FIRST_KINDS.iter().position(|kind| resource.kind == *kind);
-        rank.unwrap_or(FIRST_KINDS.len())
+        // Otherwise a new platform would start its archive in `default`, and then refuse the repository `archive`.
+        let is_archive =
+            resource.kind == BackupRepositorySpec::KIND && resource.id() == ARCHIVE_REPOSITORY;
+        (rank.unwrap_or(FIRST_KINDS.len()), !is_archive)
     });
     Ok(resources)
 }
@@ -413,6 +416,18 @@ mod tests {
             merge("spec", &base, &file, &merged, &mut notes),
             merged,
             "a repetition changes nothing"
+        );
+    }
+
+    /// Admission refuses a move that omits the identity.
+    #[test]
+    fn repository_in_a_moved_data_directory_states_its_identity() {
+        let base = json!({"path": "/old/backups"});
+        let file = json!({"path": "/new/backups"});
+        let live = json!({"path": "/old/backups", "identity": "ours"});
+        assert_eq!(
+            merge("spec", &base, &file, &live, &mut Vec::new()),
+            json!({"path": "/new/backups", "identity": "ours"})
         );
     }
 

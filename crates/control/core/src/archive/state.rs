@@ -69,4 +69,9 @@ impl ArchiveState {
         let stored = codec::read::<Self>(&**cluster.store(), Self::KEY).await?;
         Ok(stored.map(|stored| stored.value))
     }
+
+    /// Whether the platform has archived anything, even in a pass that failed later.
+    pub fn has_objects(&self) -> bool {
+        self.archived_at.is_some() || self.last_segment.is_some()
+    }
 }
