@@ -126,7 +126,7 @@ export const messages = {
   users: {
     create: 'Create user',
     display: 'Full name',
-    providerName: 'Name at the identity provider, if it differs',
+    providerName: 'Name at the identity provider, if it differs or the account has been used',
     roles: 'Roles',
     scopedRoles: 'Other scoped roles',
     scopeHelp: 'Separated by spaces: ROLE@TENANT[/PROJECT[/ENVIRONMENT]], operator@dc:NAME or approver@dc:NAME.',

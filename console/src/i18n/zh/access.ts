@@ -126,7 +126,7 @@ export const messages = {
   users: {
     create: '创建用户',
     display: '姓名',
-    providerName: '在身份提供方的名称（如不同）',
+    providerName: '在身份提供方的名称（如不同，或账户已被使用）',
     roles: '角色',
     scopedRoles: '其他限定范围的角色',
     scopeHelp: '以空格分隔：角色@租户[/项目[/环境]]、operator@dc:数据中心 或 approver@dc:数据中心。',
