@@ -1,6 +1,6 @@
 //! Restores under concurrent changes, and the audit entries of restores and recoveries.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
@@ -11,7 +11,7 @@ use dujiang_apiserver::operations::{CONTROLLER, ServerDriver};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::PeerRole;
-use dujiang_harness::approvals::approve_as_another;
+use dujiang_harness::approvals::{approval, approve_as_another, expect_awaiting};
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::fleet::{Fleet, UNIT, dc};
 use dujiang_harness::host_model::VERSIONS;
@@ -184,6 +184,87 @@ async fn application_refuses_in_a_dry_run_and_before_the_closure() {
         outcome.events.iter().all(|event| event.name != "closed"),
         "{outcome:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn later_migration_is_applied_again_only_on_request() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    let backup = json!({"database": UNIT});
+    hosts.run(&server, "backup", backup.clone()).await;
+    server.pass(Duration::from_millis(100)).await;
+    let before = server.app().now();
+    server.pass(Duration::from_millis(100)).await;
+
+    let set = json!({"spec": {"migrations": [{"version": 7, "sql": "SELECT 1"}]}});
+    let set = server.put("/v1/migrationsets/shop", &set).await;
+    let plan = json!({"application": "shop", "revision": set["metadata"]["revision"], "lock_timeout_ms": 100});
+    hosts
+        .run(&server, "migrate", json!({"database": UNIT, "plan": plan}))
+        .await;
+    hosts.run(&server, "backup", backup).await;
+
+    for (migrate, expected) in [
+        (false, "lacks these migrations: 7;"),
+        (true, "applied migration 7 again"),
+    ] {
+        let params = json!({"application": "shop", "time": before, "keep_schema": false, "migrate": migrate});
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": "restore-application", "params": params}));
+        let requested = expect_awaiting(request.send().await.unwrap()).await;
+        let approve = server.request_as("operator/another", Method::POST, &approval(&requested));
+        assert_eq!(approve.send().await.unwrap().status(), 200);
+
+        let id = requested.operation.id();
+        hosts
+            .until(&server, "the end of the restore", &|cache| {
+                let operation = cache.get::<OperationSpec>(id);
+                operation.is_some_and(|operation| operation.status.state.is_finished())
+            })
+            .await;
+
+        let cache = server.app().unguarded_snapshot();
+        let outcome = &cache.get::<OperationSpec>(id).unwrap().status;
+        let has_closed = outcome.events.iter().any(|event| event.name == "closed");
+        let has_succeeded = outcome.state == OperationState::Succeeded;
+        assert!(json!(outcome).to_string().contains(expected), "{outcome:?}");
+        assert_eq!(
+            (has_closed, has_succeeded),
+            (migrate, migrate),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn durable_cache_stays_ahead_only_on_request() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+    let mut shop = server.get("/v1/applications/shop").await;
+    shop["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
+    server.put("/v1/applications/shop", &shop).await;
+    server.settle().await;
+
+    for (keep_cache, expected) in [
+        (false, "`dujiang app cache restore`"),
+        (true, "the durable cache keeps its current keys"),
+    ] {
+        let params = json!({"application": "shop", "keep_cache": keep_cache});
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": "restore-application", "params": params}));
+        let response = request.send().await.unwrap();
+        let is_admitted = response.status().is_success();
+        let answer = response.text().await.unwrap();
+        assert!(answer.contains(expected), "{answer}");
+        assert_eq!(is_admitted, keep_cache, "{answer}");
+    }
 }
 
 /// A unit that is closed because of a mismatch lets a DBA write, so a restore must replace that closure with its own.

@@ -16,9 +16,11 @@
   let fenced = $state('');
   let withoutReplaced = $state(false);
   let keepSchema = $state(false);
+  let migrate = $state(false);
   let keepVolume = $state(false);
   let restoreVolume = $state(false);
   let keepBucket = $state(false);
+  let keepCache = $state(false);
 
   async function submit() {
     const operation = await starter.start('restore-application', {
@@ -28,9 +30,11 @@
       source: source || null,
       without_replaced: withoutReplaced,
       keep_schema: keepSchema,
+      ...(migrate && { migrate: true }),
       ...(keepVolume && { keep_volume: true }),
       ...(restoreVolume && { restore_volume: true }),
       ...(keepBucket && { keep_bucket: true }),
+      ...(keepCache && { keep_cache: true }),
       fenced: fenced.split(/[\s,，]+/).filter(Boolean),
     });
     navigate(pathTo('operations', operation.metadata.name));
@@ -43,12 +47,16 @@
   <label>{t().backups.source}<input autocapitalize="none" spellcheck="false" bind:value={source} /></label>
   <label>{t().backups.fenced}<input autocapitalize="none" spellcheck="false" bind:value={fenced} /></label>
   <label><input type="checkbox" bind:checked={withoutReplaced} />{t().backups.withoutReplaced}</label>
-  <label><input type="checkbox" bind:checked={keepSchema} />{t().backups.keepSchema}</label>
+  <label><input type="checkbox" bind:checked={keepSchema} disabled={migrate} />{t().backups.keepSchema}</label>
+  <label><input type="checkbox" bind:checked={migrate} disabled={keepSchema} />{t().backups.migrate}</label>
   {#if live.applications[application]?.spec.volume}
     <label><input type="checkbox" bind:checked={keepVolume} disabled={restoreVolume} />{t().backups.keepVolume}</label>
     <label><input type="checkbox" bind:checked={restoreVolume} disabled={keepVolume} />{t().backups.restoreVolume}</label>
   {/if}
   {#if live.applications[application]?.spec.bucket}
     <label><input type="checkbox" bind:checked={keepBucket} />{t().backups.keepBucket}</label>
+  {/if}
+  {#if live.applications[application]?.spec.cache?.durable}
+    <label><input type="checkbox" bind:checked={keepCache} />{t().backups.keepCache}</label>
   {/if}
 </FormDialog>

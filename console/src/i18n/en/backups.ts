@@ -61,6 +61,8 @@ export const messages = {
     keepVolume: 'Keep the volume as it is',
     restoreVolume: 'Return the volume to its last backup before that time, and discard the later changes',
     keepSchema: 'Do not apply the migrations that followed that time',
+    migrate: 'Apply the migrations again that followed that time',
+    keepCache: 'Keep the current keys of the durable cache, which has its own restore',
     copies: 'Copies',
     copy: 'Copy name',
     asOf: 'As of',

@@ -61,6 +61,8 @@ export const messages = {
     keepVolume: '保持卷不变',
     restoreVolume: '将卷恢复到该时间点之前的最近一次备份，并丢弃此后的变更',
     keepSchema: '不重新执行该时间点之后的结构迁移',
+    migrate: '重新执行该时间点之后的结构迁移',
+    keepCache: '保留持久缓存当前的键（缓存需单独恢复）',
     copies: '只读副本库',
     copy: '副本库名称',
     asOf: '数据截至',

@@ -76,8 +76,12 @@ params! {
         #[serde(default)]
         pub without_replaced: bool,
         /// Keeps the schema of the restored time, instead of applying the later migrations.
-        #[serde(default)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_schema: bool,
+        /// Applies the later migrations again. If there are later migrations, a restore to a time needs either this
+        /// parameter or `keep_schema`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub migrate: bool,
         /// Leaves the application's volume as it is.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_volume: bool,
@@ -87,6 +91,9 @@ params! {
         /// Leaves the application's bucket as it is.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_bucket: bool,
+        /// Accepts that the application's durable cache keeps its current keys.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub keep_cache: bool,
         /// The name of a `FinalBackup` in the application's environment. Only the volume or the bucket is restored, from
         /// that backup.
         #[serde(default, skip_serializing_if = "Option::is_none")]

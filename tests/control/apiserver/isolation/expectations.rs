@@ -91,9 +91,10 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "fenced" | "hosts" | "without" => json!(["a"]),
-        "as_owner" | "check" | "discard_current" | "keep_bucket" | "keep_replicas"
-        | "keep_schema" | "keep_volume" | "replace" | "restore_volume" | "skip_bucket"
-        | "skip_volume" | "without_replaced" | "without_source" => json!(false),
+        "as_owner" | "check" | "discard_current" | "keep_bucket" | "keep_cache"
+        | "keep_replicas" | "keep_schema" | "keep_volume" | "migrate" | "replace"
+        | "restore_volume" | "skip_bucket" | "skip_volume" | "without_replaced"
+        | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),
         "sha256" => json!("0".repeat(64)),

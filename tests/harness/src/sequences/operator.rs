@@ -285,9 +285,11 @@ impl Operator {
             source: None,
             without_replaced: false,
             keep_schema: false,
+            migrate: true,
             keep_volume: false,
             restore_volume: false,
             keep_bucket: false,
+            keep_cache: false,
             final_backup: None,
             fenced: vec![FORMER_HOSTS.to_owned()],
         })

@@ -5,8 +5,8 @@
 //! a message that another unit no longer remembers sending. So the copies are reconciled with all other databases
 //! before any copy serves.
 //!
-//! 1. `plan`, `restore`, `open`, `prepare`: restore a copy beside each unit, and apply later migrations to the copy.
-//!    The application still serves.
+//! 1. `plan`, `restore`, `open`, `prepare`: restore a copy beside each unit, and apply later migrations to the copy if
+//!    the request says so. The application still serves.
 //! 2. `close`, `seal`, `archive`: close all units, prove that the application cannot write, and archive the last
 //!    commits of the databases to be replaced.
 //! 3. `reconcile`, `check`, `confirm`: run the application's hooks on the copies, and check that no primary or host has
@@ -180,9 +180,10 @@ impl Workflow for RestoreApplicationWorkflow {
             final_backups::authorize(&ctx.cluster, caller, &record)?;
         }
 
-        let files = volume::summaries(&ctx.cluster, params)?;
+        let mut other_data = volume::summaries(&ctx.cluster, params)?;
+        other_data.extend(restore_checks::cache_summary(ctx, params)?);
         if has_only_files(&ctx.cluster, params) {
-            return Ok(Admission::new(files.join("; ")).approval(APPROVAL_TTL));
+            return Ok(Admission::new(other_data.join("; ")).approval(APPROVAL_TTL));
         }
 
         let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
@@ -195,7 +196,7 @@ impl Workflow for RestoreApplicationWorkflow {
                 "the data is masked by the source's policy, now at generation {generation}"
             ));
         }
-        summary.extend(files);
+        summary.extend(other_data);
         Ok(Admission::new(summary.join("; ")).approval(APPROVAL_TTL))
     }
 
@@ -239,7 +240,10 @@ impl Workflow for RestoreApplicationWorkflow {
             RestoreStep::Plan => Box::pin(run.plan()).await,
             RestoreStep::Restore => Box::pin(run.attempt()?.restore()).await,
             RestoreStep::Open => Box::pin(run.attempt()?.open()).await,
-            RestoreStep::Prepare => Box::pin(run.attempt()?.prepare(params.keep_schema)).await,
+            RestoreStep::Prepare => {
+                let later = restore_checks::later_migrations_of(&run.operation.spec, params);
+                Box::pin(run.attempt()?.prepare(later)).await
+            }
             RestoreStep::RestoreVolume => {
                 run.files::<ReplicatedVolumeSpec>(VolumeStep::Restore).await
             }

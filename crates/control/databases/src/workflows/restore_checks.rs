@@ -6,7 +6,7 @@ use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::datacenter::DEV_TEST;
-use dujiang_api::operation::Target;
+use dujiang_api::operation::{OperationSpec, Target};
 use dujiang_api::traffic::publication::SubscriptionSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::audit::also_audit_in;
@@ -23,7 +23,7 @@ use dujiang_database::series::RecoveryTarget;
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Scope, UnitId};
 
-use super::restore_steps::{Request, check_former_hosts, owners};
+use super::restore_steps::{LaterMigrations, Request, check_former_hosts, owners};
 use super::steps::check_unlinked;
 use crate::lineage;
 use crate::masking::MaskingVersion;
@@ -167,6 +167,9 @@ pub(super) async fn validate(cluster: &Cluster, params: &RestoreApplication) -> 
     if let Some(time) = params.time.filter(|time| *time > cluster.now()) {
         return Err(rejected(format!("{time} is in the future")));
     }
+    if params.keep_schema && params.migrate {
+        return Err(rejected("choose either --keep-schema or --migrate"));
+    }
 
     let cache = cluster.unguarded_snapshot();
     let known = lineage::of(&cache, &origin);
@@ -262,6 +265,53 @@ fn check_partial(
         .map_err(|error| rejected(format!("{}: {error}", unit.name())))
 }
 
+/// Says that the application's durable cache keeps its keys, for the approver. Fails if a new request has not accepted
+/// that. `None` if there is no such cache, or the restore does not return the application to its own past.
+pub(super) fn cache_summary(
+    ctx: &Context,
+    params: &RestoreApplication,
+) -> ApiResult<Option<String>> {
+    let cache = ctx.cluster.unguarded_snapshot();
+    let application = cache.applications.get(&params.application);
+    let has_cache = application.is_some_and(|application| application.spec.has_durable_cache());
+    if !has_cache || params.source.is_some() || params.final_backup.is_some() {
+        return Ok(None);
+    }
+
+    // A request that 0.2 has stored cannot have `keep_cache`, and must still be approvable.
+    if !params.keep_cache && !ctx.is_approval {
+        return Err(rejected(
+            "this restore does not include the durable cache, whose keys can refer to discarded data; add --keep-cache to accept that, and use `dujiang app cache restore` to return the cache to one of its backups",
+        ));
+    }
+    Ok(Some("the durable cache keeps its current keys".to_owned()))
+}
+
+/// What a request says about later migrations. A restore to the end of the archive undoes no migration on purpose, and
+/// so needs no choice.
+fn later_migrations(params: &RestoreApplication) -> LaterMigrations {
+    if params.keep_schema {
+        LaterMigrations::Skip
+    } else if params.migrate || params.time.is_none() {
+        LaterMigrations::Apply
+    } else {
+        LaterMigrations::Refuse
+    }
+}
+
+/// What a stored operation does about later migrations. Only 0.1 and 0.2 store `keep_schema: false`, and they have told
+/// the approver that the migrations are applied again.
+pub(super) fn later_migrations_of(
+    stored: &OperationSpec,
+    params: &RestoreApplication,
+) -> LaterMigrations {
+    if stored.params["keep_schema"].as_bool() == Some(false) {
+        LaterMigrations::Apply
+    } else {
+        later_migrations(params)
+    }
+}
+
 /// Describes an application restore and its consequences for the approver.
 pub(super) fn summary(params: &RestoreApplication) -> String {
     let application = &params.application;
@@ -292,11 +342,44 @@ pub(super) fn summary(params: &RestoreApplication) -> String {
     if !params.fenced.is_empty() {
         parts.push(&fenced);
     }
-    parts.push(if params.keep_schema {
-        "later migrations are undone"
-    } else {
-        "later migrations are applied again"
+    parts.push(match later_migrations(params) {
+        LaterMigrations::Skip => "later migrations are undone",
+        LaterMigrations::Apply => "later migrations are applied again",
+        LaterMigrations::Refuse => "the restore fails if there are later migrations",
     });
 
     parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_restore_to_a_time_must_choose_about_later_migrations() {
+        use LaterMigrations::{Apply, Refuse, Skip};
+
+        let time = "2026-12-26T01:30:00Z";
+        for (mut request, expected) in [
+            (json!({}), Apply),
+            (json!({"keep_schema": true}), Skip),
+            (json!({"time": time}), Refuse),
+            (json!({"time": time, "keep_schema": false}), Refuse),
+            (json!({"time": time, "keep_schema": true}), Skip),
+            (json!({"time": time, "migrate": true}), Apply),
+        ] {
+            request["application"] = json!("shop");
+            let params: RestoreApplication = serde_json::from_value(request).unwrap();
+            let mut stored = OperationSpec::new(&params);
+            let later = later_migrations_of(&stored, &params);
+            assert_eq!(later, expected, "{params:?}");
+
+            // The same request, as 0.2 stores it.
+            stored.params["keep_schema"] = json!(params.keep_schema);
+            let earlier = if params.keep_schema { Skip } else { Apply };
+            assert_eq!(later_migrations_of(&stored, &params), earlier, "{params:?}");
+        }
+    }
 }

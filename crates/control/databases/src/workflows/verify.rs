@@ -22,7 +22,8 @@ use dujiang_workflow::{Progress, Step};
 
 use super::locks::TEST_RESTORE;
 use super::restore_steps::{
-    Attempt, Job, Request, RestoreState, decode, delete_copies, owners, undo_restore,
+    Attempt, Job, LaterMigrations, Request, RestoreState, decode, delete_copies, owners,
+    undo_restore,
 };
 use super::steps::{COPY_TIMEOUT_S, require_repository};
 use crate::agents;
@@ -105,7 +106,8 @@ impl Workflow for VerifyWorkflow {
                 Box::pin(Attempt::resume(ctx, operation, state)?.check_integrity()).await
             }
             VerifyStep::Prepare => {
-                Box::pin(Attempt::resume(ctx, operation, state)?.prepare(true)).await
+                Box::pin(Attempt::resume(ctx, operation, state)?.prepare(LaterMigrations::Skip))
+                    .await
             }
             VerifyStep::Reconcile => {
                 Box::pin(Attempt::resume(ctx, operation, state)?.reconcile()).await

@@ -1,6 +1,7 @@
 //! The steps of a restore that work on the restored copies: restore, open, prepare, reconcile and check. None of these
 //! steps changes a unit.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use dujiang_api::host::HostSpec;
@@ -28,6 +29,16 @@ use super::state::RestoreState;
 use crate::agents;
 use crate::applied::{self, Checksums};
 use crate::{lineage, sources};
+
+/// What a restore does about the migrations that the application has applied, and that a restored copy lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LaterMigrations {
+    Skip,
+    Apply,
+    /// Fails the restore. The running release may need such a migration, but the migration may also be the cause of the
+    /// damage.
+    Refuse,
+}
 
 impl Attempt<'_> {
     /// Restores each unit's backups into a copy beside a replica. For a unit without a primary, the plan may ask for a
@@ -146,14 +157,23 @@ impl Attempt<'_> {
             .collect()
     }
 
-    /// Gives each restored copy the slots of its unit. Unless `keep_schema` is set, also applies the migrations that
-    /// the application applied after the restore's target time.
-    pub(crate) async fn prepare(&mut self, keep_schema: bool) -> ApiResult<Progress> {
-        let missing = if keep_schema {
+    /// Gives each restored copy the slots of its unit. Also skips, applies or refuses the migrations that the
+    /// application applied after the restore's target time.
+    pub(crate) async fn prepare(&mut self, later: LaterMigrations) -> ApiResult<Progress> {
+        let missing = if later == LaterMigrations::Skip {
             vec![Vec::new(); self.restore.units.len()]
         } else {
             self.later_migrations()?
         };
+
+        let migrations = missing.iter().flatten();
+        let versions: BTreeSet<i64> = migrations.map(|migration| migration.version).collect();
+        if later == LaterMigrations::Refuse && !versions.is_empty() {
+            return Err(rejected(format!(
+                "the restored data lacks these migrations: {}; request the restore again with --keep-schema if one of them caused the damage, or with --migrate to apply them again",
+                join(versions)
+            )));
+        }
 
         let mut jobs = Vec::new();
         for ((id, restored), migrations) in self.restore.units.iter().zip(&missing) {

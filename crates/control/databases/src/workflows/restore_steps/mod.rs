@@ -14,7 +14,7 @@ mod switching;
 
 pub(super) use attempt::{Attempt, Job, decode};
 pub(super) use closing::undo_close;
-pub(super) use copies::{delete_copies, undo_restore};
+pub(super) use copies::{LaterMigrations, delete_copies, undo_restore};
 pub(super) use fencing::{check_former_hosts, unconfirmed_gateways};
 pub(super) use planning::{Request, owners};
 pub(super) use state::RestoreState;

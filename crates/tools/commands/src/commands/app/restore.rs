@@ -17,7 +17,10 @@ use crate::scopes;
 ///
 /// A bucket returns to its last backup before the given time, and keeps the later objects that were written before that
 /// time. A volume can return only to the time of a backup, so any other time needs --restore-volume or --keep-volume.
-/// Replaced files are kept as a new backup.
+/// Replaced files are kept as a new backup. A durable cache is not restored, so it needs --keep-cache.
+///
+/// If a schema migration followed the time of --to, the restore needs --keep-schema or --migrate. Without either, it
+/// lists the migrations, and fails before the application is closed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang app restore shop --to 2026-12-26T09:30:00+08:00
@@ -48,6 +51,9 @@ pub(super) struct RestoreArgs {
     /// Do not apply the schema migrations that were made after the time of --to
     #[arg(long)]
     keep_schema: bool,
+    /// Apply the schema migrations again that were made after the time of --to
+    #[arg(long, conflicts_with = "keep_schema")]
+    migrate: bool,
     /// Leave the volume as it is
     #[arg(long)]
     keep_volume: bool,
@@ -57,6 +63,9 @@ pub(super) struct RestoreArgs {
     /// Leave the bucket as it is
     #[arg(long)]
     keep_bucket: bool,
+    /// Accept that the durable cache keeps its current keys; `dujiang app cache restore` returns it to a backup
+    #[arg(long)]
+    keep_cache: bool,
     /// Restore only the final backup of a purged bucket or volume, as `dujiang get finalbackups` lists it
     #[arg(long, value_name = "NAME", conflicts_with_all = ["to", "unit", "into", "keep_volume", "keep_bucket"])]
     backup: Option<String>,
@@ -84,9 +93,11 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         source,
         without_replaced: args.without_replaced,
         keep_schema: args.keep_schema,
+        migrate: args.migrate,
         keep_volume: args.keep_volume,
         restore_volume: args.restore_volume,
         keep_bucket: args.keep_bucket,
+        keep_cache: args.keep_cache,
         final_backup: args.backup.clone(),
         fenced: args.fenced.clone(),
     };
