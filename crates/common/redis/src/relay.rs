@@ -103,8 +103,8 @@ impl Upstream {
             Event::Message(message) => Some(message),
             Event::Lost => return self.leave(session),
             Event::Connected(link) => {
+                session.join_server(link.route.epoch);
                 *self = Self::Connected(link);
-                session.join_server();
                 return Ok(());
             }
         };

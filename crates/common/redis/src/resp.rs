@@ -98,6 +98,18 @@ pub(crate) fn scalars(mut message: &[u8]) -> impl Iterator<Item = &[u8]> {
     .flatten()
 }
 
+/// Splits `input` after its first value, which includes any nested values; `None` if that value is incomplete.
+pub(crate) fn split_value(input: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut end = 0;
+    let mut remaining = 1;
+    while remaining > 0 {
+        let element = element(input.get(end..)?).ok()??;
+        end += element.encoded_len;
+        remaining = remaining + element.children - 1;
+    }
+    input.split_at_checked(end)
+}
+
 pub(crate) fn is_error(message: &[u8]) -> bool {
     matches!(message.first(), Some(b'-' | b'!'))
 }

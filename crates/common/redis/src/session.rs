@@ -13,20 +13,25 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use dujiang_pki::ApplicationKey;
+use dujiang_types::Epoch;
 
 use crate::command::Command;
+use crate::cursor;
 use crate::error::Error;
+use crate::last_id;
 use crate::marker::{READ_SETTLED, SETTLED};
 use crate::memory::SMALL_BYTES;
 use crate::output::Output;
 use crate::resp::{BYTES_MAX, is_error};
 use crate::session_state::SessionState;
 
+/// The prefix of the reply to a command that was blocked when its server was sealed.
+const UNBLOCKED: &str = "-UNBLOCKED ";
 /// The prefixes of the replies with which a sealed server refuses a command. A command that gets such a reply had no
 /// effect.
 const REFUSALS: [&str; 3] = [
     "-NOPERM ",
-    "-UNBLOCKED ",
+    UNBLOCKED,
     "-EXECABORT Transaction discarded because of: NOPERM ",
 ];
 /// The server checks the syntax before the permissions, so these replies do not show whether it is sealed.
@@ -50,6 +55,7 @@ enum Origin {
     Transaction,
     Probe,
     Check,
+    Lookup,
 }
 
 #[derive(Debug)]
@@ -89,6 +95,8 @@ pub(crate) struct Session {
     /// The replies and pushed messages for the client.
     pub(crate) output: Output,
     state: SessionState,
+    /// The epoch of the primary that the session has joined last.
+    epoch: Epoch,
     is_authenticated: bool,
     unsent: VecDeque<Request>,
     in_flight: VecDeque<Request>,
@@ -230,10 +238,20 @@ impl Session {
                 _ => {}
             }
 
-            let shortened = request
+            // No command blocks in a transaction.
+            if !self.may_be_queueing
+                && let Some(lookup) = last_id::lookup(&request.command)
+            {
+                lookup.encode(&mut bytes);
+                self.in_flight
+                    .push_back(Request::new(lookup, Origin::Lookup));
+            }
+
+            let rewritten = request
                 .first_sent_at
-                .and_then(|at| request.command.after(now.duration_since(at)));
-            shortened
+                .and_then(|at| request.command.after(now.duration_since(at)))
+                .or_else(|| cursor::untag_command(&request.command, self.epoch));
+            rewritten
                 .as_ref()
                 .unwrap_or(&request.command)
                 .encode(&mut bytes);
@@ -300,6 +318,14 @@ impl Session {
 
     fn deliver(&mut self, reply: &[u8]) -> Result<(), Error> {
         let request = self.in_flight.pop_front().ok_or(Error::Protocol)?;
+        let tagged = cursor::tag_reply(
+            &request.command,
+            self.state.transaction(),
+            reply,
+            self.epoch,
+        )?;
+        let reply: &[u8] = &tagged;
+
         match request.origin {
             Origin::Client if request.is_checked => self.output.push_unchecked(reply),
             Origin::Client => self
@@ -307,6 +333,11 @@ impl Session {
                 .push(reply, request.command.depends_on_data(reply)),
             Origin::Check => {
                 self.output.end_check(reply != SETTLED);
+                return Ok(());
+            }
+            Origin::Lookup => {
+                let read = self.in_flight.front_mut().ok_or(Error::Protocol)?;
+                last_id::resolve(&mut read.command, reply);
                 return Ok(());
             }
             Origin::Restoration if is_error(reply) => return Err(Error::StateLost),
@@ -328,8 +359,8 @@ impl Session {
     }
 
     /// Prepares to continue on another primary, by queueing again the commands that the old server refused. Fails if
-    /// the old server may have executed a command without replying, or if the client relies on that server to
-    /// invalidate cached values.
+    /// the old server may have executed a command without replying, if the client relies on that server to
+    /// invalidate cached values, or if only that server knows the position of a blocked `XREAD`.
     pub(crate) fn leave_server(&mut self) -> Result<(), Error> {
         self.output.end_check(true);
         self.may_be_queueing = false;
@@ -338,7 +369,11 @@ impl Session {
         if unanswered.any(|request| request.origin == Origin::Client) {
             return Err(Error::OutcomeUnknown);
         }
-        if self.state.is_tracking {
+        let mut refused = self.in_flight.iter().zip(&self.refusals);
+        let has_lost_position = refused.any(|(request, refusal)| {
+            refusal.starts_with(UNBLOCKED.as_bytes()) && last_id::lookup(&request.command).is_some()
+        });
+        if self.state.is_tracking || has_lost_position {
             return Err(Error::StateLost);
         }
 
@@ -350,8 +385,9 @@ impl Session {
         Ok(())
     }
 
-    /// Queues the commands that recreate the connection's state on a new server, ahead of all other commands.
-    pub(crate) fn join_server(&mut self) {
+    /// Queues the commands that recreate the connection's state on the primary of `epoch`, ahead of all other commands.
+    pub(crate) fn join_server(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
         for command in self.state.transaction().iter().rev() {
             self.unsent
                 .push_front(Request::new(command.clone(), Origin::Transaction));
@@ -457,6 +493,22 @@ mod tests {
     fn never_resends_a_command_with_an_unknown_outcome() {
         let mut session = session(&["SAVE", "INCR a"], &["-NOPERM save"]);
         assert!(matches!(session.leave_server(), Err(Error::OutcomeUnknown)));
+    }
+
+    #[test]
+    fn resends_a_blocked_xread_only_with_its_position() {
+        let commands = ["XREAD BLOCK 0 STREAMS a $"];
+        let sealed = |lookup: &str| {
+            let replies = [lookup, "-UNBLOCKED a", "-NOPERM check", "-NOPERM ping"];
+            session(&commands, &replies)
+        };
+
+        let mut resolved = sealed("*1\r\n+7-1");
+        resolved.leave_server().unwrap();
+        assert_eq!(resolved.unsent[0].command.keyword(4), "7-1");
+
+        let unresolved = sealed("-BUSY script").leave_server();
+        assert!(matches!(unresolved, Err(Error::StateLost)));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 mod backup;
 mod fixture;
+mod iteration;
 
 use std::process::Stdio;
 use std::time::Duration;
