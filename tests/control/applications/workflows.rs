@@ -9,7 +9,7 @@ use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
-use dujiang_harness::server::TestServer;
+use dujiang_harness::server::{TestServer, problem};
 use dujiang_harness::tenants::{id, make_cloud};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -121,6 +121,19 @@ impl Case for ProcessCase {
             );
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn refuses_a_literal_password() {
+    let case = Box::pin(setup("exec")).await;
+    let params = json!({"application": "web", "command": ["sh", "-c", "PGPASSWORD=Xyz psql"]});
+    let body = json!({"type": "exec", "params": params});
+
+    let path = "/v1/operations?scope=emei/web/dev";
+    let request = case.server.request(Method::POST, path).json(&body);
+    let refusal = problem(request.send().await.unwrap()).await;
+    assert!(refusal.detail.contains("dujiang secret set"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

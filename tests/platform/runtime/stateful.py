@@ -114,8 +114,10 @@ class Gitea(Program):
 
     def sign_up(self):
         user = unique("li")
-        account = ["--username", user, "--password", PASSWORD, "--email", f"{user}@example.com", "--must-change-password=false"]
-        member().run("app", "exec", self.name, "--", "sh", "run.sh", "admin", "user", "create", *account)
+        account = ["--username", user, "--email", f"{user}@example.com", "--must-change-password=false"]
+        member().run("secret", "set", self.name, "password", stdin=PASSWORD)
+        script = 'sh run.sh admin user create --password "$(jq -r .password "$SECRETS_FILE")" "$@"'
+        member().run("app", "exec", self.name, "--", "sh", "-c", script, "sh", *account)
 
         headers = {"Authorization": "Basic " + base64.b64encode(f"{user}:{PASSWORD}".encode()).decode(), "Content-Type": "application/json"}
         response = self.client.request("/api/v1/user/repos", json.dumps({"name": "notes"}), headers)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
+use dujiang_access::command_line::contains_secret;
 use dujiang_api::application::process::{ProcessSpec, TIMEOUT_S_MAX};
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::command::{
@@ -65,6 +66,11 @@ impl Workflow for ExecWorkflow {
         {
             return Err(ApiError::invalid(
                 "params.command: must name a program, in at most 4 KiB and without NUL",
+            ));
+        }
+        if contains_secret(&params.command) {
+            return Err(ApiError::invalid(
+                "params.command: contains a password or token, which the operation would store in plain text; store the value with `dujiang secret set`, map it in `env` as `VARIABLE: $(secret.KEY)`, and write `$VARIABLE` in a script of `sh -c`",
             ));
         }
         if !(1..=TIMEOUT_S_MAX).contains(&params.timeout_s.unwrap_or(1)) {

@@ -15,6 +15,8 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
+use crate::command_line::{MASK, SECRETS, mask_argument, mask_script};
+
 /// The `result` of an audit entry whose request has completed.
 pub const DONE: &str = "done";
 /// The `result` of an audit entry whose request awaits approval.
@@ -28,10 +30,6 @@ const RESTORE: &str = "store.restore";
 /// backup.
 const RESUMES_AFTER: &str = "resumes_after";
 
-/// The text that an audit entry shows in place of a secret value.
-const MASK: &str = "***";
-/// A field is treated as a secret, and masked, if its name contains any of these words.
-const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
 /// The security settings whose names look like secrets. An auditor must see their values.
 const NOT_SECRETS: [&str; 2] = ["password_max_age_days", "password_history"];
 /// The largest document that an audit entry stores. A larger document is replaced by its size and digest.
@@ -318,8 +316,8 @@ pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>
     )
 }
 
-/// Prepares a JSON document for the audit log: masks secret fields and the credentials that URLs may contain, and
-/// replaces a document above 16 KiB by its size and digest.
+/// Prepares a JSON document for the audit log: masks secret fields, the secrets in command lines and the credentials
+/// that URLs may contain, and replaces a document above 16 KiB by its size and digest.
 pub fn redact(value: Value) -> Value {
     let value = mask_secrets(value);
     let bytes = value.to_string().len();
@@ -347,8 +345,20 @@ fn mask_secrets(value: Value) -> Value {
             });
             Value::Object(fields.collect())
         }
-        Value::Array(items) => items.into_iter().map(mask_secrets).collect(),
-        Value::String(text) => Value::String(mask_urls(&text)),
+        // Any list of strings may be a command.
+        Value::Array(items) => {
+            let mut previous = String::new();
+            let items = items.into_iter().map(|item| match item {
+                Value::String(argument) => {
+                    let masked = mask_urls(&mask_argument(&previous, &argument));
+                    previous = argument;
+                    Value::String(masked)
+                }
+                other => mask_secrets(other),
+            });
+            items.collect()
+        }
+        Value::String(text) => Value::String(mask_urls(&mask_script(&text))),
         other => other,
     }
 }
@@ -442,6 +452,7 @@ fn canonical(value: &Value, out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command_line::contains_secret;
 
     fn event(user: &str) -> AuditEvent {
         AuditEvent {
@@ -549,6 +560,50 @@ mod tests {
 
         let (_, long) = difference(None, Some(Value::from("x".repeat(DOCUMENT_BYTES_MAX))));
         assert_eq!(long.unwrap()["bytes"], DOCUMENT_BYTES_MAX + 2);
+    }
+
+    /// The arguments of a command, which `line` separates by commas.
+    fn command(line: &str) -> Vec<String> {
+        line.split(',').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn masks_literal_secrets_in_commands() {
+        for (line, expected) in [
+            ("tool,--password=a b,-v", "tool,--password=***,-v"),
+            ("tool,--api-key,a b,-v", "tool,--api-key,***,-v"),
+            ("env,PGPASSWORD=$a!,psql", "env,PGPASSWORD=***,psql"),
+            ("psql,host=db password=a", "psql,host=db password=***"),
+            ("psql,postgres://li:a@db", "psql,postgres://***@db"),
+            ("sh,-c,PGPASSWORD=a psql", "sh,-c,PGPASSWORD=*** psql"),
+            ("sh,-ec,MYSQL_PWD='a b' x", "sh,-ec,MYSQL_PWD='***' x"),
+            (r#"sh,-c,x --token "a\"b""#, r#"sh,-c,x --token "***""#),
+            ("sh,-c,x --token \\\n a; y", "sh,-c,x --token \\\n ***; y"),
+            ("sh,-c,x --password=\u{5bc6}", "sh,-c,x --password=***"),
+            ("sh,-c,x redis://:a@db", "sh,-c,x redis://***@db"),
+        ] {
+            assert!(contains_secret(&command(line)), "{line}");
+            assert_eq!(redact(json!(command(line))), json!(command(expected)));
+        }
+    }
+
+    #[test]
+    fn keeps_references_and_switches_in_commands() {
+        for line in [
+            "echo,top,secret,text",
+            "psql,--no-password,crm",
+            "tool,--password,$(PASSWORD),--password-file,/run/file",
+            "tool,--random-password,--must-change-password=false",
+            r#"sh,-c,MYSQL_PWD=$MYSQL_PASSWORD x --token "${TOKEN}""#,
+            r#"sh,-c,ADMIN_PASSWORD=$(jq -r .admin_password "$SECRETS_FILE") x"#,
+            r#"python,-c,connect(password=os.environ["NAME"])"#,
+        ] {
+            assert!(!contains_secret(&command(line)), "{line}");
+            assert_eq!(redact(json!(command(line))), json!(command(line)));
+        }
+
+        let urls = r#"sh,-c,x "postgres://$USER:$PASSWORD@db" http://db:80/a@b ssh://git@db"#;
+        assert!(!contains_secret(&command(urls)));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod action;
 pub mod api;
 pub mod audit;
 pub mod cef;
+pub mod command_line;
 pub mod duty;
 pub mod grant;
 pub mod limits;

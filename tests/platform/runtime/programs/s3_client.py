@@ -40,7 +40,7 @@ for key, content in objects.items():
 assert read("check/large", Range="bytes=5-9") == objects["check/large"][5:10]
 assert keys() == sorted(key + suffix for key in objects for suffix in ["", "-copy"]), keys()
 
-forger = boto3.client("s3", aws_access_key_id=NAME, aws_secret_access_key="wrong")
+forger = boto3.client("s3", aws_access_key_id=NAME, aws_secret_access_key=NAME.upper())
 refused("SignatureDoesNotMatch", forger.list_objects_v2)
 refused("404", s3.head_object, Key="check/missing")
 refused("AccessDenied", s3.list_objects_v2, Bucket="other")
