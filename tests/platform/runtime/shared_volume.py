@@ -92,6 +92,11 @@ def share(gallery, neighbor):
     gallery.wait_for_status("/album/first", 200)
     neighbor.wait_for_status("/album/first", 404)
 
+    # s3fs would store the open file at its old path.
+    script = "cd /shared; mkdir -p old/sub; exec 3> old/sub/f; mv old new 2>&1 || true; echo late >&3; exec 3>&-; mv old new; cat new/sub/f; rm -r new"
+    output = gallery.shell(script)
+    assert "Device or resource busy" in output and "late" in output, output
+
     gallery.s3("note", "-X PUT -d note -H content-type:text/x-note -H x-amz-meta-author:li -H x-amz-tagging:kind=memo")
     gallery.wait_for_status("/note", 200)
 

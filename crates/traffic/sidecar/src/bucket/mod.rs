@@ -2,7 +2,9 @@
 //!
 //! An S3 gateway closes the connection after an error, so the retry of any S3 client can reach another gateway.
 
+mod fuse;
 pub(crate) mod mount;
+mod open_files;
 mod quota;
 
 use std::io;

@@ -4,37 +4,35 @@
 //! lose the file silently. The sidecar therefore relays the FUSE messages between the kernel and s3fs, and itself refuses
 //! each request that needs more room than the gateway has stated. The gateway then accepts what s3fs uploads.
 //!
-//! The offsets of the fields are those of `<linux/fuse.h>`, which only ever appends fields.
+//! The relay also refuses, with `EBUSY`, the renames that [`OpenFiles`] does not admit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::storage::object_store::{OBJECT_BYTES_MIN, ROOM_PATH};
+use dujiang_service::lock;
 use dujiang_service::sandbox::Network;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::libc::{ENOSPC, O_TRUNC};
+use nix::libc::{EBUSY, ENOSPC, O_TRUNC};
 use socket2::{Domain, Socket, Type};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::time::{Instant, timeout};
 
+use crate::bucket::fuse::{
+    ARGUMENTS, CODE, CREATE, MKDIR, MKNOD, OPEN, RELEASE, SETATTR, SYMLINK, UNIQUE, WRITE, u32_at,
+    u64_at,
+};
+use crate::bucket::open_files::OpenFiles;
+
 /// The largest message of libfuse 2: 128 KiB of data, and a page for the headers.
 const MESSAGE_BYTES_MAX: usize = 132 << 10;
-/// The size of `fuse_in_header`, which the arguments of a request follow.
-const ARGUMENTS: usize = 40;
 /// The size of `fuse_out_header`.
 const REFUSAL_BYTES: u32 = 16;
 
-const SETATTR: u32 = 4;
-const SYMLINK: u32 = 6;
-const MKNOD: u32 = 8;
-const MKDIR: u32 = 9;
-const OPEN: u32 = 14;
-const WRITE: u32 = 16;
-const RELEASE: u32 = 18;
-const CREATE: u32 = 35;
 /// The bit of a `SETATTR` that changes a file's size.
 const FATTR_SIZE: u32 = 1 << 3;
 
@@ -55,17 +53,13 @@ enum Demand {
     Release { handle: u64 },
 }
 
-fn field<const N: usize>(request: &[u8], offset: usize) -> Option<[u8; N]> {
-    request.get(offset..)?.first_chunk().copied()
-}
-
 impl Demand {
     /// `None` for a request that needs no room, such as a read or a deletion.
     fn of(request: &[u8]) -> Option<Self> {
-        let short = |offset| field(request, offset).map(u32::from_ne_bytes);
-        let long = |offset| field(request, offset).map(u64::from_ne_bytes);
+        let short = |offset| u32_at(request, offset);
+        let long = |offset| u64_at(request, offset);
 
-        match short(4)? {
+        match short(CODE)? {
             CREATE | MKDIR | MKNOD | SYMLINK => Some(Self::Object(0)),
             // On a full volume, a file must not be emptied for content that cannot be stored.
             OPEN if short(ARGUMENTS)?.cast_signed() & O_TRUNC != 0 => Some(Self::Object(0)),
@@ -145,6 +139,7 @@ async fn ask_for_room(network: &Network, port: u16) -> Option<u64> {
 pub(crate) struct Relay {
     device: AsyncFd<File>,
     engine: AsyncFd<Socket>,
+    open_files: Mutex<OpenFiles>,
 }
 
 impl Relay {
@@ -164,6 +159,7 @@ impl Relay {
         let relay = Self {
             device: AsyncFd::with_interest(device, Interest::READABLE)?,
             engine: AsyncFd::new(own)?,
+            open_files: Mutex::default(),
         };
         Ok((relay, other))
     }
@@ -199,10 +195,15 @@ impl Relay {
                     asked_at = Some(Instant::now());
 
                     if !budget.take(demand) {
-                        self.refuse(request);
+                        self.refuse(request, ENOSPC);
                         continue;
                     }
                 }
+            }
+
+            if !lock(&self.open_files).admit(request) {
+                self.refuse(request, EBUSY);
+                continue;
             }
 
             let write = |mut engine: &Socket| engine.write(request);
@@ -216,16 +217,19 @@ impl Relay {
             let read = |mut engine: &Socket| engine.read(&mut buffer);
             match self.engine.async_io(Interest::READABLE, read).await? {
                 0 => return Ok(()),
-                length => self.reply(&buffer[..length]),
+                length => {
+                    lock(&self.open_files).note_reply(&buffer[..length]);
+                    self.reply(&buffer[..length]);
+                }
             }
         }
     }
 
-    fn refuse(&self, request: &[u8]) {
-        let unique: [u8; 8] = field(request, 8).unwrap_or_default();
+    fn refuse(&self, request: &[u8], error: i32) {
+        let unique = u64_at(request, UNIQUE).unwrap_or_default();
         let mut reply = REFUSAL_BYTES.to_ne_bytes().to_vec();
-        reply.extend((-ENOSPC).to_ne_bytes());
-        reply.extend(unique);
+        reply.extend((-error).to_ne_bytes());
+        reply.extend(unique.to_ne_bytes());
         self.reply(&reply);
     }
 
