@@ -12,6 +12,7 @@ use super::Dump;
 use super::input::CHUNK_BYTES;
 use super::load::is_outbox_object_sql;
 use super::reader::{DumpError, DumpReader, END_OF_DATA, EXPORT_HEADER, TRAILER, is_copy};
+use super::settings::{ROLE_SETTINGS, export_sql, is_copied_sql};
 use super::statements::StatementFilter;
 use crate::configuration::config::conninfo;
 use crate::configuration::settings::ROLE_MAINTENANCE;
@@ -32,12 +33,6 @@ const DUMP_ARGS: [&str; 6] = [
     "--exclude-schema=dujiang",
     "--exclude-schema=dujiang_altered_*",
 ];
-
-/// A query that builds a warning about the settings of the application's role, which `pg_dump` omits. A value may be a
-/// secret, so only the names are shown.
-const ROLE_SETTINGS: &str = "
-    SELECT 'the dump lacks these settings of the application''s role: ' || left(string_agg(split_part(setting, '=', 1), ', '), 500)
-    FROM pg_db_role_setting JOIN pg_roles ON oid = setrole AND rolname = current_database(), unnest(setconfig) AS setting";
 
 /// Whether the schema `outbox` exists, and a dump can omit it: it has only the platform's objects, and no view, foreign
 /// key or other object of the application needs them.
@@ -83,7 +78,7 @@ impl Dump<'_> {
         self.replica.settings.installation.run(dump).await.map(drop)
     }
 
-    /// Dumps the application's objects and rows into `file`, and returns warnings. The file's directory must belong to
+    /// Dumps the application's objects, rows and settings into `file`, and returns warnings. The file's directory must belong to
     /// PostgreSQL's user, and the caller removes it.
     ///
     /// The dump omits the sidecars' outbox, whose messages this unit still delivers. The outbox of the SDK is one of the
@@ -97,14 +92,27 @@ impl Dump<'_> {
             args.push("--exclude-schema=outbox".to_owned());
         }
 
-        Box::pin(self.write(file, args)).await?;
-        session
-            .column("list the role's settings", ROLE_SETTINGS)
-            .await
+        let operation = "list the role's settings";
+        let settings: Vec<String> = session.column(operation, &export_sql()).await?;
+        Box::pin(self.write(file, args, &settings.concat())).await?;
+
+        // A value may be a secret, so only the names are shown.
+        let warning = format!(
+            "SELECT 'the dump lacks these settings of the application''s role: ' || left(string_agg(name, ', '), 500)
+             FROM ({ROLE_SETTINGS}) AS settings WHERE NOT {}",
+            is_copied_sql()
+        );
+        session.column(operation, &warning).await
     }
 
-    /// Dumps all but the platform's schemas into `file`, with further `args` for `pg_dump`.
-    pub(crate) async fn write(self, file: &Path, args: Vec<String>) -> Result<(), PostgresError> {
+    /// Dumps all but the platform's schemas into `file`, with further `args` for `pg_dump`. The file begins with the
+    /// statements of `preamble`.
+    pub(crate) async fn write(
+        self,
+        file: &Path,
+        args: Vec<String>,
+        preamble: &str,
+    ) -> Result<(), PostgresError> {
         let settings = &self.replica.settings;
         let session = self.replica.new_session().await?;
 
@@ -142,7 +150,8 @@ impl Dump<'_> {
         );
         let roles: Vec<String> = session.column("list the roles", &roles).await?;
         let filter = StatementFilter::new(&session).await?;
-        Box::pin(rewrite(&original, &roles.concat(), filter, file)).await?;
+        let preamble = format!("{preamble}{}", roles.concat());
+        Box::pin(rewrite(&original, &preamble, filter, file)).await?;
         files::remove_file(&original).map_err(file_error("remove", &original))
     }
 }

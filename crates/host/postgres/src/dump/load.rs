@@ -14,6 +14,7 @@ use super::Dump;
 use super::public_grants::PublicGrants;
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::row_security::restrict_application;
+use super::settings::{ROLE_SETTINGS, SettingsFilter};
 use super::statements::{StatementFilter, new_owner};
 use crate::configuration::settings::ROLE_MAINTENANCE;
 use crate::database::options::extensions_sql;
@@ -27,8 +28,9 @@ const LOAD_LOCK: &str = "SELECT pg_advisory_xact_lock(1684826985, 100)";
 /// The maximum total size of the `OWNER TO` statements that a load keeps in memory to run them last.
 const DEFERRED_BYTES_MAX: usize = 16 << 20;
 const ERROR_CHARACTERS_MAX: usize = 300;
-const SETTINGS_WARNING: &str = "a dump has no settings of its database or roles, such as timezone and search_path; \
-    set them with ALTER ROLE CURRENT_USER SET";
+/// SQL that ends the application's sessions if its role has defaults, because a session reads them only when it starts.
+const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE usename = current_database() AND usesysid IN (SELECT setrole FROM pg_db_role_setting)";
 
 /// How [`Dump::load`] treats the database and the dump.
 #[derive(Debug, Clone, Default)]
@@ -87,6 +89,30 @@ pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> 
     }
 }
 
+/// Fails if a loaded object uses the clock, and neither the dump nor the user has given the application's role a time
+/// zone. The unit's own zone, UTC, would only be a guess.
+async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
+    let sql = format!(
+        "SELECT pg_describe_object(classid, objid, objsubid) FROM ({}) AS objects
+         WHERE {IS_APPLICATION_SCHEMA} AND NOT {} AND NOT EXISTS (SELECT FROM ({ROLE_SETTINGS}) AS settings WHERE name = 'TimeZone')
+         ORDER BY 1 LIMIT 1",
+        include_str!("clock.sql"),
+        is_outbox_object_sql()
+    );
+    let found: Option<String> = session
+        .rows_within(SETUP_TIMEOUT, "check the time zone", &sql)
+        .await?
+        .first()?;
+
+    match found {
+        None => Ok(()),
+        Some(object) => Err(PostgresError::State(format!(
+            "the dump states no time zone, but {} uses the clock; in `dujiang db psql UNIT --write`, run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
+            object.replace(char::is_control, " ")
+        ))),
+    }
+}
+
 /// Runs the SQL of the plain dump in `file` in the open transaction of a maintenance session, without committing.
 /// Returns warnings about what the loaded database lacks, such as roles and publications.
 pub(crate) async fn restore(
@@ -115,6 +141,7 @@ pub(super) async fn restore_from(
 ) -> Result<(), PostgresError> {
     let mut plain_tables = BTreeSet::new();
     let mut owners = String::new();
+    let mut settings = SettingsFilter::default();
     let mut public_grants = PublicGrants::new(&filter.declared_roles);
 
     while let Some(statement) = reader.statement().await? {
@@ -131,7 +158,8 @@ pub(super) async fn restore_from(
                 .map_err(failed)?,
             _ => statement,
         };
-        let Some(statement) = filter.adapt(statement) else {
+        let statement = settings.adapt(statement, line)?;
+        let Some(statement) = statement.and_then(|statement| filter.adapt(statement)) else {
             continue;
         };
 
@@ -330,7 +358,8 @@ impl Dump<'_> {
     /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded`] makes the commit durable.
     ///
     /// # Errors
-    /// If the dump is truncated, a statement fails, or the database is not empty and may not be replaced. Nothing has changed then.
+    /// If the dump is truncated, a statement fails, the time zone is needed but unknown, or the database is not empty
+    /// and may not be replaced. Nothing has changed then.
     pub async fn load(
         self,
         file: &Path,
@@ -338,8 +367,14 @@ impl Dump<'_> {
         options: &LoadOptions,
     ) -> Result<Vec<String>, PostgresError> {
         let session = self.begin_replacement(options.replace).await?;
-        let mut warnings = Box::pin(restore(&session, file, options.as_owner)).await?;
-        warnings.push(SETTINGS_WARNING.to_owned());
+
+        // The rows of a materialized view can depend on the time zone.
+        let zone = format!(
+            "SELECT set_config(name, value, true) FROM ({ROLE_SETTINGS} ORDER BY setdatabase) AS settings WHERE name = 'TimeZone'"
+        );
+        session.rows("configure the session", &zone).await?;
+        let warnings = Box::pin(restore(&session, file, options.as_owner)).await?;
+        check_time_zone(&session).await?;
 
         // The application may rely on a declared extension that the dump lacks.
         let mut complete = vec![
@@ -353,7 +388,12 @@ impl Dump<'_> {
         session
             .rows_within(SCAN_TIMEOUT, "complete the import", &complete.concat())
             .await?;
+
+        // A waiting statement would run right after the commit, and a new session can start until the commit.
+        let operation = "end the application's sessions";
+        session.rows(operation, END_SESSIONS).await?;
         self.commit_replacement(&session, token).await?;
+        session.rows(operation, END_SESSIONS).await?;
 
         Ok(warnings)
     }

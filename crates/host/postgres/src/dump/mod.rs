@@ -13,11 +13,13 @@ mod omitted_grants;
 mod public_grants;
 mod reader;
 pub(crate) mod row_security;
+mod settings;
 mod statements;
 
 pub use load::LoadOptions;
 pub(crate) use load::{check_empty, restore};
 pub use reader::{DumpError, check};
+pub(crate) use settings::{COPIED_SETTINGS, TUNING_SETTINGS};
 
 use crate::replica::Replica;
 

@@ -7,6 +7,7 @@ use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
 use super::input::{CHUNK_BYTES, Decoding, Input, Source, text_error};
+use super::settings::SettingsFilter;
 
 const HEADER: &str = "-- PostgreSQL database dump";
 /// The last comment that `pg_dump` writes. The reader requires this comment, because a dump that is cut off between two
@@ -47,7 +48,7 @@ pub enum DumpError {
     )]
     Truncated,
     #[error(
-        "line {line} of the dump is a psql command; use pg_dump without --create, and not pg_dumpall"
+        "line {line} of the dump is a psql command; dump one database with pg_dump, and not with pg_dumpall"
     )]
     PsqlCommand { line: u64 },
     #[error(
@@ -66,6 +67,10 @@ pub enum DumpError {
         "the dump declares the encoding {0}, but reads as UTF-8; if an editor has saved it, change its line `SET client_encoding` to 'UTF8', or else use pg_dump with --encoding=UTF8"
     )]
     SavedAsUtf8(String),
+    #[error(
+        "line {line} of the dump sets {name}, which is not imported, or is not the database owner's; make the application set what it needs in its sessions, and delete that line (`pg_restore --create --file` turns an archive into SQL)"
+    )]
+    Setting { line: u64, name: String },
     #[error(transparent)]
     Io(io::Error),
 }
@@ -212,6 +217,8 @@ pub(super) struct DumpReader {
     pub(super) encoding: Option<String>,
     /// Whether the reader has passed the header of an export.
     pub(super) is_export: bool,
+    /// The number of `CREATE DATABASE` statements that have been read.
+    databases: u64,
     /// Whether the first line ends with CRLF. Windows has then also added a CR to each line break within a value.
     has_crlf: bool,
     is_in_data: bool,
@@ -245,6 +252,7 @@ impl DumpReader {
             line: 0,
             encoding: None,
             is_export: false,
+            databases: 0,
             has_crlf: false,
             is_in_data: false,
             is_at_line_start: true,
@@ -302,6 +310,13 @@ impl DumpReader {
                     || ["--", "\\restrict ", "\\unrestrict "]
                         .iter()
                         .any(|start| text.starts_with(start))
+                {
+                    continue;
+                }
+                // `pg_dump --create` connects to the database that it has created.
+                self.databases += u64::from(text.starts_with("CREATE DATABASE "));
+                if self.databases == 1
+                    && (text.starts_with("\\connect ") || text == "\\encoding SQL_ASCII")
                 {
                     continue;
                 }
@@ -381,14 +396,16 @@ impl DumpReader {
     }
 }
 
-/// Fails unless the file is a complete plain dump of one database. Returns the extensions that the dump creates. It runs
-/// no SQL.
+/// Fails unless the file is a complete plain dump of one database, whose settings can be imported. Returns the
+/// extensions that the dump creates. It runs no SQL.
 pub async fn check(path: &Path) -> Result<Vec<String>, DumpError> {
     let mut reader = DumpReader::open(path).await?;
     let mut extensions = Vec::new();
+    let mut settings = SettingsFilter::default();
     while let Some(statement) = reader.statement().await? {
         extensions.extend(created_extension(&statement).map(str::to_owned));
         extensions.truncate(EXTENSIONS_MAX);
+        settings.adapt(statement, reader.line)?;
     }
 
     Ok(extensions)
@@ -513,6 +530,18 @@ mod tests {
     async fn rejects_psql_commands() {
         let result = split(&format!("SELECT 1;\n\\! id\n{TRAILER}")).await;
         assert!(matches!(result, Err(DumpError::PsqlCommand { line: 2 })));
+    }
+
+    #[tokio::test]
+    async fn connects_only_to_the_one_database_that_the_dump_creates() {
+        let create = "CREATE DATABASE a;\n\\connect a\n";
+        let statements = split(&format!("{create}{TRAILER}")).await.unwrap();
+        assert_eq!(statements, ["CREATE DATABASE a;"]);
+
+        for text in ["\\connect a\n".to_owned(), create.repeat(2)] {
+            let result = split(&format!("{text}{TRAILER}")).await;
+            assert!(matches!(result, Err(DumpError::PsqlCommand { .. })));
+        }
     }
 
     #[tokio::test]

@@ -12,13 +12,13 @@ use serde::Deserialize;
 use super::Import;
 use super::blockers::{blocking_transactions, old_readers};
 use super::connection::Purpose;
-use super::replaced::{COPIED_SETTINGS, TUNING_SETTINGS, check_replaceable};
+use super::replaced::check_replaceable;
 use super::source::{
     OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
 };
 use super::untrusted_code::{check_code, wait_for_open_transactions};
 use crate::database::options::{compare_locales, declared_roles_sql};
-use crate::dump::{check_empty, row_security};
+use crate::dump::{COPIED_SETTINGS, TUNING_SETTINGS, check_empty, row_security};
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
 use crate::logical::declared_roles::{indirect_privileges, superuser_warnings};

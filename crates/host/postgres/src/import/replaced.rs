@@ -10,52 +10,11 @@ use serde::Deserialize;
 use tokio::fs;
 
 use super::Import;
-use crate::dump::restore;
+use crate::dump::{COPIED_SETTINGS, TUNING_SETTINGS, restore};
 use crate::error::{PostgresError, file_error};
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
 use crate::sql::{Session, UNLOGGED_STATEMENTS, literal};
 
-/// The PostgreSQL settings that an online import copies from its source, because they change what statements mean. They
-/// become defaults of the application's role.
-pub(super) const COPIED_SETTINGS: [&str; 7] = [
-    "bytea_output",
-    "DateStyle",
-    "default_text_search_config",
-    "default_transaction_isolation",
-    "IntervalStyle",
-    "search_path",
-    "TimeZone",
-];
-/// The timeouts, planner settings and the like that an online import copies only if the source sets them for the database
-/// or its owner. An ordinary role may set each of them, and none is a list.
-pub(super) const TUNING_SETTINGS: [&str; 26] = [
-    "application_name",
-    "client_encoding",
-    "client_min_messages",
-    "default_statistics_target",
-    "default_transaction_deferrable",
-    "effective_cache_size",
-    "effective_io_concurrency",
-    "enable_bitmapscan",
-    "enable_hashjoin",
-    "enable_mergejoin",
-    "enable_nestloop",
-    "enable_seqscan",
-    "extra_float_digits",
-    "from_collapse_limit",
-    "idle_in_transaction_session_timeout",
-    "idle_session_timeout",
-    "jit",
-    "join_collapse_limit",
-    "lock_timeout",
-    "maintenance_work_mem",
-    "max_parallel_workers_per_gather",
-    "plan_cache_mode",
-    "random_page_cost",
-    "seq_page_cost",
-    "statement_timeout",
-    "work_mem",
-];
 /// The maximum size in MiB of the existing data that an online import may replace. The limit is small, because the dump
 /// of that data passes through the agent's memory.
 const REPLACED_MIB_MAX: u64 = 16;
@@ -140,7 +99,7 @@ impl Import<'_> {
 
     /// Dumps the database, and proves in a transaction that is rolled back that the dump can be loaded.
     async fn verified_dump(self, file: &Path) -> Result<String, PostgresError> {
-        Box::pin(self.dump().write(file, Vec::new())).await?;
+        Box::pin(self.dump().write(file, Vec::new(), "")).await?;
         check_size(
             fs::metadata(file)
                 .await

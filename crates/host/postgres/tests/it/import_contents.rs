@@ -1,4 +1,4 @@
-//! What an import keeps of its source: row security, text in any encoding, extensions and unlogged tables.
+//! What an import keeps of its source: row security, settings, text in any encoding, extensions and unlogged tables.
 
 use std::fs;
 
@@ -95,7 +95,58 @@ async fn dump_keeps_row_security() {
     // An export comes back as it was.
     Box::pin(Dump::new(replica).export(&file)).await.unwrap();
     load(replica, &file, "export", true).await.unwrap();
-    assert_holds(&app, &sees(2)).await;
+    assert_holds(&node.connect().await.unwrap(), &sees(2)).await;
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let (node, _lease) = Box::pin(primary_with_roles(dir.path())).await;
+    let replica = &node.replica;
+    let source = server.connect("postgres", "copy").await.unwrap();
+    let file = server.dir.join("dump.sql");
+    let dump = |args: &str| fs::write(&file, server.output("pg_dump", args)).unwrap();
+
+    for object in [
+        "TABLE sales.t (at timestamp DEFAULT now())",
+        "VIEW sales.v AS SELECT current_date",
+        "FUNCTION sales.f() RETURNS date LANGUAGE sql AS 'SELECT now()::date'",
+    ] {
+        let create =
+            format!("DROP SCHEMA IF EXISTS sales CASCADE; CREATE SCHEMA sales; CREATE {object}");
+        run(&source, &[&create]).await;
+        dump("copy");
+        assert_fails(
+            load(replica, &file, "refused", false).await,
+            "states no time zone",
+        );
+    }
+
+    let app = node.connect().await.unwrap();
+    assert_holds(&app, "to_regnamespace('sales') IS NULL").await;
+    run(&app, &["ALTER ROLE CURRENT_USER SET timezone = 'UTC'"]).await;
+    load(replica, &file, "chosen", false).await.unwrap();
+    assert!(app.batch_execute("SELECT").await.is_err());
+
+    let settings = "ALTER DATABASE copy SET timezone = 'Asia/Shanghai'; ALTER DATABASE copy SET lock_timeout = '77s';
+        ALTER ROLE keeper IN DATABASE copy SET search_path = sales, \"A, b\"; GRANT CONNECT ON DATABASE copy TO PUBLIC;
+        CREATE MATERIALIZED VIEW sales.days AS SELECT timestamptz '2026-01-01 20:00+00'::date AS day";
+    let is_kept =
+        "current_setting('TimeZone') = 'Asia/Shanghai' AND current_setting('lock_timeout') = '77s'
+        AND current_setting('search_path') = 'sales, \"A, b\"' AND day = '2026-01-02' FROM days";
+    run(&source, &[settings]).await;
+    dump("--create copy");
+    load(replica, &file, "created", true).await.unwrap();
+    let app = node.connect().await.unwrap();
+    assert_holds(&app, is_kept).await;
+
+    let warnings = Box::pin(Dump::new(replica).export(&file)).await.unwrap();
+    assert!(warnings.is_empty(), "{warnings:?}");
+    run(&app, &["ALTER ROLE CURRENT_USER RESET ALL"]).await;
+    load(replica, &file, "export", true).await.unwrap();
+    assert_holds(&node.connect().await.unwrap(), is_kept).await;
 }
 
 #[tokio::test]
@@ -181,6 +232,7 @@ async fn export_and_replacement_keep_only_what_is_the_applications() {
     Box::pin(Dump::new(replica).load(&file, "export", &options))
         .await
         .unwrap();
+    let app = node.connect().await.unwrap();
     let types = "to_regtype('citext') IS NOT NULL AND to_regtype('hstore') IS NULL";
     assert_holds(&app, types).await;
 

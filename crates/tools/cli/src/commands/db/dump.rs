@@ -154,7 +154,9 @@ fn convert_archive(file: &Path) -> Result<Option<NamedTempFile>, Failure> {
 
     let script = NamedTempFile::new()
         .map_err(|error| Failure::because("cannot create a temporary file", &error))?;
+    // Only with `--create` does the script have the settings of the database.
     let converted = Command::new("pg_restore")
+        .arg("--create")
         .arg("--file")
         .arg(script.path())
         .arg("--")
