@@ -266,7 +266,7 @@ fn check_partial(
 }
 
 /// Says that the application's durable cache keeps its keys, for the approver. Fails if a new request has not accepted
-/// that. `None` if there is no such cache, or the restore does not return the application to its own past.
+/// that. `None` if there is no such cache, or the request names a final backup, which leaves the databases as they are.
 pub(super) fn cache_summary(
     ctx: &Context,
     params: &RestoreApplication,
@@ -274,7 +274,7 @@ pub(super) fn cache_summary(
     let cache = ctx.cluster.unguarded_snapshot();
     let application = cache.applications.get(&params.application);
     let has_cache = application.is_some_and(|application| application.spec.has_durable_cache());
-    if !has_cache || params.source.is_some() || params.final_backup.is_some() {
+    if !has_cache || params.final_backup.is_some() {
         return Ok(None);
     }
 
