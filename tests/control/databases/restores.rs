@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::host::etcd_member::{MemberReport, Resumption};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{UnitSpec, UnitStatus};
@@ -264,6 +265,61 @@ async fn durable_cache_stays_ahead_only_on_request() {
         let answer = response.text().await.unwrap();
         assert!(answer.contains(expected), "{answer}");
         assert_eq!(is_admitted, keep_cache, "{answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn old_instances_never_meet_the_restored_database() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    let hosts = fake_hosts::start(&server).await;
+    server.put(WEB, &web("web.localhost")).await;
+    hosts
+        .until(&server, "archiving", &|cache| {
+            let mut databases = cache.list::<DatabaseSpec>();
+            databases.any(|database| database.status.series.is_some())
+        })
+        .await;
+
+    let start = |kind: &str, params: Value| {
+        let request = server.request(Method::POST, "/v1/operations?scope=emei/web/dev");
+        request.json(&json!({"type": kind, "params": params}))
+    };
+    let request = start("backup", json!({"database": "web"}));
+    request.send().await.unwrap();
+    hosts.until_replicated(&server).await;
+
+    let before = server.app().unguarded_snapshot();
+    let mut applications = before.list::<ApplicationSpec>();
+    let application = applications.find(|found| found.name() == "web").unwrap();
+    let (id, old) = (application.id(), &application.status);
+
+    let request = start("restore-application", json!({"application": "web"}));
+    approve_as_another(&server, request.send().await.unwrap()).await;
+
+    hosts
+        .until(&server, "reopened", &|cache| {
+            let status = &cache.get::<UnitSpec>(id).unwrap().status;
+            status.activation.is_some() && status.closed.is_none()
+        })
+        .await;
+
+    let cache = server.app().unguarded_snapshot();
+    let new = &cache.get::<ApplicationSpec>(id).unwrap().status;
+    assert_eq!(new.data_centers.len(), 2);
+    for (dc, sets) in &new.data_centers {
+        // A host keeps a process that has the same number and template.
+        assert_ne!(sets.serving.first, old.instances_in(dc).serving.first);
+        assert!(sets.serving.revision > old.last_revision && sets.idle.is_none());
+    }
+
+    let observed = server.app().observed();
+    let agents = observed.agents.values();
+    for (name, report) in agents.flat_map(|agent| &agent.report.instances) {
+        let is_old = name.starts_with(id) && old.template(report.revision).is_some();
+        assert!(!is_old, "{name}: {report:?}");
     }
 }
 

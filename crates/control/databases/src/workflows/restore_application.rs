@@ -11,8 +11,10 @@
 //!    commits of the databases to be replaced.
 //! 3. `reconcile`, `check`, `confirm`: run the application's hooks on the copies, and check that no primary or host has
 //!    changed meanwhile.
-//! 4. `switch`, `record-switch`: activate the copies, and wait until the backup repositories record the switch.
-//! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again, and start a new backup series.
+//! 4. `switch`, `record-switch`: activate the copies, replace the application's processes, and wait until the backup
+//!    repositories record the switch.
+//! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again once the old processes have stopped, and start a new
+//!    backup series.
 //!
 //! A volume is copied in `restore-volume`, and is replaced in `switch-volume` while the units are closed. A bucket has
 //! the same steps.

@@ -9,6 +9,7 @@ mod fencing;
 mod integrity;
 mod planning;
 mod precheck;
+mod programs;
 mod state;
 mod switching;
 

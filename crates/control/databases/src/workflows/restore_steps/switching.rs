@@ -88,11 +88,12 @@ impl Attempt<'_> {
             self.switch_unit(&id, unit)?;
         }
 
-        Ok(if is_last {
-            Progress::Done
-        } else {
-            Progress::Waiting
-        })
+        if !is_last {
+            return Ok(Progress::Waiting);
+        }
+
+        self.replace_programs()?;
+        Ok(Progress::Done)
     }
 
     fn switch_unit(&mut self, id: &UnitId, mut unit: Unit) -> ApiResult<()> {
