@@ -124,3 +124,13 @@ fn wait_to_start(cluster: &Cluster, operation: &mut Operation, reason: &str) -> 
     }
     Ok(())
 }
+
+/// Refuses a command with a literal password in the parameter `field`, because an operation's parameters are readable.
+pub fn check_no_secret(field: &str, command: &[String]) -> ApiResult<()> {
+    if dujiang_access::command_line::contains_secret(command) {
+        return Err(ApiError::invalid(format!(
+            "{field}: contains a password or token, which the operation would store in plain text; store the value with `dujiang secret set`, map it in `env` as `VARIABLE: $(secret.KEY)`, and write `$VARIABLE` in a script of `sh -c`"
+        )));
+    }
+    Ok(())
+}

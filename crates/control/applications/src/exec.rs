@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_access::command_line::contains_secret;
 use dujiang_api::application::process::{ProcessSpec, TIMEOUT_S_MAX};
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::command::{
@@ -68,11 +67,7 @@ impl Workflow for ExecWorkflow {
                 "params.command: must name a program, in at most 4 KiB and without NUL",
             ));
         }
-        if contains_secret(&params.command) {
-            return Err(ApiError::invalid(
-                "params.command: contains a password or token, which the operation would store in plain text; store the value with `dujiang secret set`, map it in `env` as `VARIABLE: $(secret.KEY)`, and write `$VARIABLE` in a script of `sh -c`",
-            ));
-        }
+        crate::commands::check_no_secret("params.command", &params.command)?;
         if !(1..=TIMEOUT_S_MAX).contains(&params.timeout_s.unwrap_or(1)) {
             return Err(ApiError::invalid(format!(
                 "params.timeout_s: must be between 1 and {TIMEOUT_S_MAX}"

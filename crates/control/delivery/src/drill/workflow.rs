@@ -23,7 +23,7 @@ use dujiang_access::Action;
 use dujiang_api::operation::command::RecoveryDrill;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_applications::check_command;
-use dujiang_applications::commands::require_active;
+use dujiang_applications::commands::{check_no_secret, require_active};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
@@ -92,6 +92,12 @@ impl Workflow for DrillWorkflow {
     ) -> ApiResult<Admission> {
         let application = require_active(&ctx.cluster, &params.application).await?;
         let plan = Plan::new(&ctx.cluster, &application, params).await?;
+        if let Some(commands) = &params.commands {
+            check_no_secret(
+                "params.commands",
+                &[commands.load.clone(), commands.check.clone()],
+            )?;
+        }
         if params.commands.is_some() && !caller.has_certificate() && !ctx.is_approval {
             check_command(&application.spec)?;
         }
