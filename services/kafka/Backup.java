@@ -11,6 +11,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.zip.CRC32C;
 import java.util.zip.CheckedOutputStream;
@@ -129,20 +130,23 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
 
         // The groups come first, so that a restored group can only repeat messages, and skips none.
         Map<String, List<Position>> groups = groups();
-        List<TopicEntry> topics = new ArrayList<>();
-        for (var topic : admin.describeTopics(topicNames()).allTopicNames().get().values()) {
-            var settings = broker.image().configs().configMapForResource(new ConfigResource(ConfigResource.Type.TOPIC, topic.name()));
-            topics.add(new TopicEntry(topic.name(), topic.partitions().size(), settings));
-        }
-
-        Catalog catalog = new Catalog(FORMAT, topics, groups);
         DataOutputStream output = new DataOutputStream(new BufferedOutputStream(target, 1 << 16));
-        writeField(output, Cluster.JSON.writeValueAsBytes(catalog));
 
-        try (var consumer = consumer()) {
-            Map<TopicPartition, Long> ends = consumer.endOffsets(catalog.partitions());
+        try (Snapshot snapshot = new Snapshot(broker, admin)) {
+            var image = snapshot.take();
+            List<TopicEntry> topics = new ArrayList<>();
+            new TreeMap<>(image.topics().topicsByName()).forEach((name, topic) -> {
+                if (!Applications.RESERVED_TOPICS.contains(name)) {
+                    var settings = image.configs().configMapForResource(new ConfigResource(ConfigResource.Type.TOPIC, name));
+                    topics.add(new TopicEntry(name, topic.partitions().size(), settings));
+                }
+            });
+
+            Catalog catalog = new Catalog(FORMAT, topics, groups);
+            writeField(output, Cluster.JSON.writeValueAsBytes(catalog));
+
             for (TopicPartition partition : catalog.partitions()) {
-                Summary summary = copy(consumer, partition, ends.get(partition), output);
+                Summary summary = snapshot.copy(partition, output);
                 output.writeLong(-1);
                 writeField(output, Cluster.JSON.writeValueAsBytes(summary));
             }
@@ -188,27 +192,14 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
         return new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }
 
-    /** Writes a partition's committed messages up to the offset {@code end}. */
-    Summary copy(KafkaConsumer<byte[], byte[]> consumer, TopicPartition partition, long end, OutputStream output) throws IOException {
+    /** Reads a restored partition as an application would. */
+    static Summary summarize(KafkaConsumer<byte[], byte[]> consumer, TopicPartition partition) throws IOException {
         List<TopicPartition> only = List.of(partition);
         consumer.assign(only);
         long start = consumer.beginningOffsets(only).get(partition);
-        Tally tally = new Tally(output);
-        read(consumer, partition, start, end, tally);
+        long end = consumer.endOffsets(only).get(partition);
+        Tally tally = new Tally(OutputStream.nullOutputStream());
 
-        // Meanwhile, compaction may have removed a key's message in favor of a later message.
-        var settings = broker.image().configs().configMapForResource(new ConfigResource(ConfigResource.Type.TOPIC, partition.topic()));
-        if (settings.getOrDefault("cleanup.policy", "").contains("compact")) {
-            long newEnd = consumer.endOffsets(only).get(partition);
-            read(consumer, partition, Math.max(start, end), newEnd, tally);
-
-            return tally.summary(start, newEnd);
-        }
-
-        return tally.summary(start, Math.max(start, end));
-    }
-
-    private static void read(KafkaConsumer<byte[], byte[]> consumer, TopicPartition partition, long start, long end, Tally tally) throws IOException {
         consumer.seek(partition, start);
         long position = start;
         long advancedAt = System.nanoTime();
@@ -227,5 +218,7 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
                 throw new IOException("The partition %s cannot be read from offset %d; check `dujiang service status`".formatted(partition, position));
             }
         }
+
+        return tally.summary(start, Math.max(start, end));
     }
 }

@@ -27,6 +27,7 @@ import org.apache.kafka.image.MetadataImage;
 import org.apache.kafka.metadata.BrokerState;
 import org.apache.kafka.metadata.PartitionRegistration;
 import org.apache.kafka.metadata.Replicas;
+import org.apache.kafka.storage.internals.log.LogCleaner;
 import org.apache.kafka.storage.internals.log.UnifiedLog;
 
 /** The Kafka server in this JVM, and its view of the cluster. Reading that view needs no request, so works without a majority. */
@@ -145,6 +146,11 @@ final class Broker {
         }
 
         return partition.localLogOrException().highWatermark();
+    }
+
+    /** Returns the part of Kafka that compacts this member's logs. */
+    LogCleaner cleaner() {
+        return broker.logManager().cleaner();
     }
 
     /** True from the start of a restore until a restore has completed. */

@@ -91,7 +91,7 @@ record Restore(Broker broker, Admin admin, Backup backup) {
                     admin.deleteRecords(Map.of(name, RecordsToDelete.beforeOffset(expected.start()))).all().get();
                 }
 
-                compare(name, backup.copy(consumer, name, consumer.endOffsets(List.of(name)).get(name), OutputStream.nullOutputStream()), expected);
+                compare(name, Backup.summarize(consumer, name), expected);
             }
         }
 

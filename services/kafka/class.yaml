@@ -23,6 +23,7 @@ spec:
     - Member.java
     - PasswordCheck.java
     - Restore.java
+    - Snapshot.java
     - TopicPolicy.java
     - Volume.java
   parameters:

@@ -319,10 +319,37 @@ class Kafka(unittest.TestCase):
             producer.flush()
         self.assertEqual([message[0] for message in self.contents()["expired", 0][2]], [1])
 
+        self.check_transactions(admin)
+
         process.terminate()
         process.wait()
         member.write_json(os.environ["CLUSTER_FILE"], cluster | {"initialized": True})
         self.check_damage()
+
+    def check_transactions(self, admin: confluent_kafka.admin.AdminClient) -> None:
+        """An open transaction holds back the consumers of one partition, while later transactions commit in both partitions."""
+        admin.create_topics([confluent_kafka.admin.NewTopic("transfers", 2, 1)])["transfers"].result()
+        slow, fast = [confluent_kafka.Producer(self.CLIENT | {"transactional.id": name}) for name in ["slow", "fast"]]
+        slow.init_transactions()
+        fast.init_transactions()
+        slow.begin_transaction()
+        slow.produce("transfers", b"<undecided>", partition=0)
+        slow.flush()
+
+        fast.begin_transaction()
+        fast.produce("transfers", b"<debit>", partition=0)
+        fast.produce("transfers", b"<credit>", partition=1)
+        fast.commit_transaction()
+        # This waits until the coordinator has written the commit to both partitions.
+        fast.begin_transaction()
+        fast.produce("transfers", b"<undecided>", partition=1)
+        fast.flush()
+
+        backup = self.ask("backup")
+        self.assertEqual([backup.count(value) for value in [b"<debit>", b"<credit>", b"<undecided>"]], [1, 1, 0])
+        self.ask("verify", backup)
+        slow.abort_transaction()
+        fast.abort_transaction()
 
     def check_damage(self) -> None:
         """Starts the member as one of three, whose peers are absent."""
