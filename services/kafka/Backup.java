@@ -7,7 +7,6 @@ import java.io.IOException;
 import java.io.OutputStream;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
@@ -16,9 +15,7 @@ import java.util.TreeSet;
 import java.util.zip.CRC32C;
 import java.util.zip.CheckedOutputStream;
 import org.apache.kafka.clients.admin.Admin;
-import org.apache.kafka.clients.admin.GroupListing;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
-import org.apache.kafka.common.GroupType;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.header.Header;
@@ -128,8 +125,6 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
             throw new IOException("A restore has not completed, so there is nothing to back up; run the restore again with --discard-current");
         }
 
-        // The groups come first, so that a restored group can only repeat messages, and skips none.
-        Map<String, List<Position>> groups = groups();
         DataOutputStream output = new DataOutputStream(new BufferedOutputStream(target, 1 << 16));
 
         try (Snapshot snapshot = new Snapshot(broker, admin)) {
@@ -142,7 +137,7 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
                 }
             });
 
-            Catalog catalog = new Catalog(FORMAT, topics, groups);
+            Catalog catalog = new Catalog(FORMAT, topics, snapshot.groups());
             writeField(output, Cluster.JSON.writeValueAsBytes(catalog));
 
             for (TopicPartition partition : catalog.partitions()) {
@@ -161,24 +156,6 @@ record Backup(Broker broker, Admin admin, Properties clientSettings) {
         Applications.RESERVED_TOPICS.forEach(names::remove);
 
         return names;
-    }
-
-    Map<String, List<Position>> groups() throws Exception {
-        Map<String, List<Position>> groups = new HashMap<>();
-        for (GroupListing group : admin.listGroups().all().get()) {
-            if (group.type().orElse(null) == GroupType.SHARE) {
-                continue;
-            }
-
-            admin.listConsumerGroupOffsets(group.groupId()).partitionsToOffsetAndMetadata().get().forEach((partition, committed) -> {
-                if (committed != null) {
-                    var position = new Position(partition.topic(), partition.partition(), committed.offset(), committed.metadata());
-                    groups.computeIfAbsent(group.groupId(), id -> new ArrayList<>()).add(position);
-                }
-            });
-        }
-
-        return groups;
     }
 
     KafkaConsumer<byte[], byte[]> consumer() {

@@ -1,6 +1,7 @@
 package dujiang;
 
 import dujiang.Backup.Message;
+import dujiang.Backup.Position;
 import dujiang.Backup.Summary;
 import dujiang.Backup.Tally;
 import java.io.IOException;
@@ -9,22 +10,28 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.*;
 import java.util.function.BooleanSupplier;
+import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.TransactionState;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.OffsetOutOfRangeException;
+import org.apache.kafka.common.internals.Topic;
 import org.apache.kafka.common.record.internal.ControlRecordType;
 import org.apache.kafka.common.record.internal.FileRecords;
 import org.apache.kafka.common.record.internal.MemoryRecords;
 import org.apache.kafka.common.record.internal.RecordBatch;
 import org.apache.kafka.common.utils.Utils;
+import org.apache.kafka.coordinator.group.GroupCoordinatorRecordSerde;
+import org.apache.kafka.coordinator.group.generated.CoordinatorRecordType;
+import org.apache.kafka.coordinator.group.generated.OffsetCommitKey;
+import org.apache.kafka.coordinator.group.generated.OffsetCommitValue;
 import org.apache.kafka.image.MetadataImage;
 import org.apache.kafka.server.storage.log.FetchIsolation;
 import org.apache.kafka.storage.internals.log.UnifiedLog;
 
 /**
- * The messages of a backup, with each transaction whole or not at all.
+ * The messages and the groups' offsets of a backup, with each transaction whole or not at all.
  *
  * <p>Kafka commits a transaction by writing a marker into one partition after the other. Transactions also overlap, so under load there may be
  * no set of end offsets that splits none. Each producer therefore gets its own cut, at a moment when that producer is not committing.
@@ -41,14 +48,20 @@ final class Snapshot implements AutoCloseable {
         final long stable;
         /** For each producer, the offset of its last commit marker before its cut. */
         final Map<Long, Long> lastCommits = new HashMap<>();
-        /** The producers with a transaction that has no marker before {@link #end}. */
-        final Set<Long> open = new HashSet<>();
+        /** The producers with a transaction that has no marker before {@link #end}, and the first offset of that transaction. */
+        final Map<Long, Long> open = new HashMap<>();
+        /** The first offset of a transaction that was committed after its producer's cut. */
+        long firstOmitted = Long.MAX_VALUE;
         long end;
 
         Source(UnifiedLog log) {
             this.log = log;
             stable = log.lastStableOffset();
             end = stable;
+        }
+
+        boolean isAfterCut(RecordBatch batch) {
+            return batch.isTransactional() && batch.baseOffset() >= lastCommits.getOrDefault(batch.producerId(), stable);
         }
     }
 
@@ -62,40 +75,49 @@ final class Snapshot implements AutoCloseable {
     private final long startedAt = System.nanoTime();
     private final Map<TopicPartition, Source> sources = new HashMap<>();
     private final Set<TopicPartition> paused = new HashSet<>();
+    private final Map<OffsetCommitKey, Position> positions = new HashMap<>();
 
     Snapshot(Broker broker, Admin admin) {
         this.broker = broker;
         this.admin = admin;
     }
 
-    /** Chooses the messages, and returns the metadata that describes their topics. */
+    /** Chooses the messages and the groups' offsets, and returns the metadata that describes their topics. */
     MetadataImage take() throws Exception {
         while (true) {
             MetadataImage image = broker.image();
             openLogs(image);
+            Map<TopicPartition, Long> beforeCuts = highWatermarks();
             cutProducers();
 
             // A transaction may have written to a new partition, and a deposed leader may have given an old answer.
             long committed = admin.describeMetadataQuorum().quorumInfo().get().highWatermark();
             await("the cluster's metadata", () -> broker.image().highestOffsetAndEpoch().offset() >= committed - 1);
-            if (broker.image().topics().equals(image.topics())) {
+            if (!broker.image().topics().equals(image.topics())) {
+                requireTime("the topics or their leaders keep changing");
+            } else if (readPositions(beforeCuts)) {
                 return image;
+            } else {
+                requireTime("producers that depend on each other were always committing");
             }
 
-            requireTime("the topics or their leaders keep changing");
             close();
         }
     }
 
     private void openLogs(MetadataImage image) throws Exception {
         for (var topic : image.topics().topicsByName().values()) {
-            if (Applications.RESERVED_TOPICS.contains(topic.name())) {
+            if (Applications.RESERVED_TOPICS.contains(topic.name()) && !topic.name().equals(Topic.GROUP_METADATA_TOPIC_NAME)) {
                 continue;
             }
 
             for (int index : topic.partitions().keySet()) {
                 TopicPartition name = new TopicPartition(topic.name(), index);
-                await(name.toString(), () -> broker.partition(name) != null && broker.partition(name).topicId().contains(topic.id()));
+                await(name.toString(), () -> {
+                    var partition = broker.partition(name);
+
+                    return partition != null && partition.topicId().contains(topic.id()) && partition.log().isDefined();
+                });
                 UnifiedLog log = broker.partition(name).localLogOrException();
 
                 // Compaction would remove a key's message in favor of a message after the cut.
@@ -128,7 +150,7 @@ final class Snapshot implements AutoCloseable {
             // A producer whose coordinator is moving is not listed, and may be committing too.
             Set<Long> quiet = new HashSet<>();
             transactions.stream().filter(listed -> listed.state() != TransactionState.PREPARE_COMMIT).forEach(listed -> quiet.add(listed.producerId()));
-            sources.values().forEach(source -> source.open.stream().filter(producer -> !quiet.contains(producer)).forEach(committing::add));
+            sources.values().forEach(source -> source.open.keySet().stream().filter(producer -> !quiet.contains(producer)).forEach(committing::add));
 
             if (uncut != null) {
                 committing.retainAll(uncut);
@@ -163,21 +185,82 @@ final class Snapshot implements AutoCloseable {
             read(source.log, source.end, end, (batch, start, aborted) -> {
                 long producer = batch.producerId();
                 if (batch.isControlBatch()) {
-                    source.open.remove(producer);
+                    Long first = source.open.remove(producer);
                     for (var marker : batch) {
-                        if (ControlRecordType.parse(marker.key()) == ControlRecordType.COMMIT && (uncut == null || uncut.contains(producer))) {
+                        if (ControlRecordType.parse(marker.key()) != ControlRecordType.COMMIT) {
+                            continue;
+                        }
+
+                        if (uncut == null || uncut.contains(producer)) {
                             source.lastCommits.put(producer, marker.offset());
                             committed.add(producer);
+                        } else if (first != null) {
+                            source.firstOmitted = Math.min(source.firstOmitted, first);
                         }
                     }
                 } else if (batch.isTransactional()) {
-                    source.open.add(producer);
+                    source.open.putIfAbsent(producer, batch.baseOffset());
                 }
             });
             source.end = end;
         }
 
         return committed;
+    }
+
+    /**
+     * Replays the groups' commits. A transaction's commit follows the cut of its producer. A plain commit counts only before {@code beforeCuts},
+     * so the backup has what that consumer had read.
+     *
+     * <p>Returns false if a producer with a late cut has read the messages of an omitted transaction, or has continued from its offsets.
+     * After a restore, the group would repeat or skip messages.
+     */
+    private boolean readPositions(Map<TopicPartition, Long> beforeCuts) throws IOException {
+        var serde = new GroupCoordinatorRecordSerde();
+        Set<OffsetCommitKey> omitted = new HashSet<>();
+        Set<OffsetCommitKey> dependent = new HashSet<>();
+
+        for (TopicPartition name : sources.keySet()) {
+            if (!name.topic().equals(Topic.GROUP_METADATA_TOPIC_NAME)) {
+                continue;
+            }
+
+            Source source = sources.get(name);
+            read(source.log, 0, source.end, (batch, start, aborted) -> {
+                boolean isLate = batch.baseOffset() >= beforeCuts.get(name);
+                if (batch.isControlBatch() || (batch.isTransactional() ? aborted : isLate)) {
+                    return;
+                }
+
+                for (var record : batch) {
+                    if (record.key().getShort() != CoordinatorRecordType.OFFSET_COMMIT.id()) {
+                        continue;
+                    }
+
+                    var commit = serde.deserialize(record.key(), record.value());
+                    var key = (OffsetCommitKey) commit.key();
+                    if (source.isAfterCut(batch)) {
+                        omitted.add(key);
+                    } else if (commit.value() != null && commit.value().message() instanceof OffsetCommitValue value && value.offset() >= 0) {
+                        positions.put(key, new Position(key.topic(), key.partition(), value.offset(), value.metadata()));
+                        Source input = sources.get(new TopicPartition(key.topic(), key.partition()));
+                        if (isLate && (omitted.contains(key) || input != null && value.offset() > input.firstOmitted)) {
+                            dependent.add(key);
+                        }
+                    } else {
+                        positions.remove(key);
+                    }
+                }
+            });
+            resumeCompaction(name);
+        }
+
+        return dependent.isEmpty();
+    }
+
+    /** Returns the chosen offsets of each group. */
+    Map<String, List<Position>> groups() {
+        return positions.keySet().stream().collect(Collectors.groupingBy(OffsetCommitKey::group, Collectors.mapping(positions::get, Collectors.toList())));
     }
 
     /** Writes the chosen messages of a partition. */
@@ -187,8 +270,7 @@ final class Snapshot implements AutoCloseable {
         Tally tally = new Tally(output);
 
         read(source.log, first, source.end, (batch, start, aborted) -> {
-            long cut = source.lastCommits.getOrDefault(batch.producerId(), source.stable);
-            if (batch.isControlBatch() || batch.isTransactional() && (aborted || batch.baseOffset() >= cut)) {
+            if (batch.isControlBatch() || batch.isTransactional() && aborted || source.isAfterCut(batch)) {
                 return;
             }
 
@@ -199,14 +281,17 @@ final class Snapshot implements AutoCloseable {
                 }
             }
         });
-
-        if (paused.remove(name)) {
-            broker.cleaner().resumeCleaning(Set.of(name));
-        } else if (source.log.config().compact) {
-            throw new IOException("The topic %s became compacted during the backup; run the backup again".formatted(name.topic()));
-        }
+        resumeCompaction(name);
 
         return tally.summary(first, Math.max(first, source.end));
+    }
+
+    private void resumeCompaction(TopicPartition name) throws IOException {
+        if (paused.remove(name)) {
+            broker.cleaner().resumeCleaning(Set.of(name));
+        } else if (sources.get(name).log.config().compact) {
+            throw new IOException("The topic %s became compacted during the backup; run the backup again".formatted(name.topic()));
+        }
     }
 
     /** Reads the batches from {@code position} to {@code end}, except those that retention deletes meanwhile. */
@@ -278,5 +363,6 @@ final class Snapshot implements AutoCloseable {
         broker.cleaner().resumeCleaning(paused);
         paused.clear();
         sources.clear();
+        positions.clear();
     }
 }

@@ -4,6 +4,7 @@ It needs root, and mount and network namespaces of its own: `unshare --mount --n
 """
 
 import codecs
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -326,30 +327,58 @@ class Kafka(unittest.TestCase):
         member.write_json(os.environ["CLUSTER_FILE"], cluster | {"initialized": True})
         self.check_damage()
 
+    def offsets(self, backup: bytes, group: str) -> dict[int, int]:
+        catalog = json.loads(backup[4 : 4 + int.from_bytes(backup[:4], "big")])
+        return {position["partition"]: position["offset"] for position in catalog["groups"].get(group, [])}
+
     def check_transactions(self, admin: confluent_kafka.admin.AdminClient) -> None:
         """An open transaction holds back the consumers of one partition, while later transactions commit in both partitions."""
         admin.create_topics([confluent_kafka.admin.NewTopic("transfers", 2, 1)])["transfers"].result()
         slow, fast = [confluent_kafka.Producer(self.CLIENT | {"transactional.id": name}) for name in ["slow", "fast"]]
+        with contextlib.closing(confluent_kafka.Consumer(self.CLIENT | {"group.id": "ledger"})) as consumer:
+            group = consumer.consumer_group_metadata()
+
+        def send_offset(producer: confluent_kafka.Producer, partition: int, offset: int) -> None:
+            producer.send_offsets_to_transaction([confluent_kafka.TopicPartition("orders", partition, offset)], group)
+
         slow.init_transactions()
         fast.init_transactions()
         slow.begin_transaction()
         slow.produce("transfers", b"<undecided>", partition=0)
+        send_offset(slow, 1, 7)
         slow.flush()
 
         fast.begin_transaction()
         fast.produce("transfers", b"<debit>", partition=0)
         fast.produce("transfers", b"<credit>", partition=1)
+        send_offset(fast, 0, 1)
         fast.commit_transaction()
         # This waits until the coordinator has written the commit to both partitions.
         fast.begin_transaction()
         fast.produce("transfers", b"<undecided>", partition=1)
+        send_offset(fast, 0, 2)
         fast.flush()
 
         backup = self.ask("backup")
         self.assertEqual([backup.count(value) for value in [b"<debit>", b"<credit>", b"<undecided>"]], [1, 1, 0])
+        self.assertEqual(self.offsets(backup, "ledger"), {0: 1})
         self.ask("verify", backup)
         slow.abort_transaction()
         fast.abort_transaction()
+        self.assertEqual(self.offsets(self.ask("backup"), "ledger"), {0: 1})
+
+        # An application keeps committing during the backups. Its offset always counts its results.
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            backups = pool.submit(lambda: [self.ask("backup") for _ in range(20)])
+            offset = 1
+            while not backups.done():
+                offset += 1
+                fast.begin_transaction()
+                fast.produce("transfers", b"<debit>", partition=0)
+                send_offset(fast, 0, offset)
+                fast.commit_transaction()
+        for backup in backups.result():
+            self.assertEqual(self.offsets(backup, "ledger"), {0: backup.count(b"<debit>")})
 
     def check_damage(self) -> None:
         """Starts the member as one of three, whose peers are absent."""
