@@ -141,7 +141,9 @@ pub(super) async fn poll_from(
             .find(|member| member.placement.host.as_ref() == Some(&host)),
         None => members
             .iter()
-            .find(|member| can_run_scripts(&application, member)),
+            .filter(|member| can_run_scripts(&application, member))
+            // A member that is catching up may never get data that its peers are compacting.
+            .min_by_key(|member| !member.report().is_some_and(|report| report.health.synced)),
     };
     let target = member.and_then(|member| {
         Some((
