@@ -239,28 +239,44 @@ async fn later_migration_is_applied_again_only_on_request() {
     }
 }
 
+/// Starts a tenant's application, and backs its database up.
+async fn start_backed_up(server: &TestServer, application: &Value) -> FakeHosts {
+    make_cloud(server).await;
+    fake_hosts::add_repository(server, &server.files).await;
+    let hosts = fake_hosts::start(server).await;
+    server.put(WEB, application).await;
+    hosts
+        .until(server, "archiving", &|cache| {
+            let mut databases = cache.list::<DatabaseSpec>();
+            databases.any(|database| database.status.series.is_some())
+        })
+        .await;
+
+    start_for_tenant(server, "backup", json!({"database": "web"})).await;
+    hosts.until_replicated(server).await;
+    hosts
+}
+
+async fn start_for_tenant(server: &TestServer, kind: &str, params: Value) -> reqwest::Response {
+    let request = server.request(Method::POST, "/v1/operations?scope=emei/web/dev");
+    let request = request.json(&json!({"type": kind, "params": params}));
+    request.send().await.unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
 async fn durable_cache_stays_ahead_only_on_request() {
     let server = TestServer::paused().await;
-    let hosts = fake_hosts::with_unit(&server).await;
-    hosts
-        .run(&server, "backup", json!({"database": UNIT}))
-        .await;
-    let mut shop = server.get("/v1/applications/shop").await;
-    shop["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
-    server.put("/v1/applications/shop", &shop).await;
-    server.settle().await;
+    let mut application = web("web.localhost");
+    application["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
+    Box::pin(start_backed_up(&server, &application)).await;
 
     for (keep_cache, expected) in [
         (false, "`dujiang app cache restore`"),
         (true, "the durable cache keeps its current keys"),
     ] {
-        let params = json!({"application": "shop", "keep_cache": keep_cache});
-        let request = server
-            .request(Method::POST, "/v1/operations")
-            .json(&json!({"type": "restore-application", "params": params}));
-        let response = request.send().await.unwrap();
+        let params = json!({"application": "web", "keep_cache": keep_cache});
+        let response = start_for_tenant(&server, "restore-application", params).await;
         let is_admitted = response.status().is_success();
         let answer = response.text().await.unwrap();
         assert!(answer.contains(expected), "{answer}");
@@ -272,32 +288,19 @@ async fn durable_cache_stays_ahead_only_on_request() {
 #[ignore = "extended: starts a control plane"]
 async fn old_instances_never_meet_the_restored_database() {
     let server = TestServer::paused().await;
-    make_cloud(&server).await;
-    fake_hosts::add_repository(&server, &server.files).await;
-    let hosts = fake_hosts::start(&server).await;
-    server.put(WEB, &web("web.localhost")).await;
-    hosts
-        .until(&server, "archiving", &|cache| {
-            let mut databases = cache.list::<DatabaseSpec>();
-            databases.any(|database| database.status.series.is_some())
-        })
-        .await;
-
-    let start = |kind: &str, params: Value| {
-        let request = server.request(Method::POST, "/v1/operations?scope=emei/web/dev");
-        request.json(&json!({"type": kind, "params": params}))
-    };
-    let request = start("backup", json!({"database": "web"}));
-    request.send().await.unwrap();
-    hosts.until_replicated(&server).await;
+    let hosts = Box::pin(start_backed_up(&server, &web("web.localhost"))).await;
 
     let before = server.app().unguarded_snapshot();
     let mut applications = before.list::<ApplicationSpec>();
     let application = applications.find(|found| found.name() == "web").unwrap();
     let (id, old) = (application.id(), &application.status);
 
-    let request = start("restore-application", json!({"application": "web"}));
-    approve_as_another(&server, request.send().await.unwrap()).await;
+    let request = start_for_tenant(
+        &server,
+        "restore-application",
+        json!({"application": "web"}),
+    );
+    approve_as_another(&server, request.await).await;
 
     hosts
         .until(&server, "reopened", &|cache| {
