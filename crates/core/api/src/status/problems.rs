@@ -160,10 +160,18 @@ fn healthy_headline(status: &Status) -> String {
             view.unit.path(),
             view.unit.status.home
         ),
-        (None, None) => "no data at risk".to_owned(),
+        (None, None) => match units.iter().find(|view| lacks_backup(view)) {
+            Some(view) => format!("{} awaits its first backup", view.unit.path()),
+            None => "no data at risk".to_owned(),
+        },
     };
 
     format!("{serving}; {risk}")
+}
+
+fn lacks_backup(view: &UnitView) -> bool {
+    let backups = view.backups.as_ref();
+    backups.is_some_and(|backups| backups.last_at.is_none())
 }
 
 fn leader_problem(status: &Status) -> Option<Problem> {
@@ -379,7 +387,7 @@ mod tests {
             "applications": {"mobile": {"name": "mobile", "scope": "emei/web/production", "dev_test": false,
                 "state": "ready", "ready": 2, "desired": 3}},
             "units": {"unit-1": {"unit": unit, "health": {"state": "healthy"}, "waiting": "", "replicas": {},
-                "backups": {"has_repository": true, "overdue": false},
+                "backups": {"has_repository": true, "overdue": false, "last_at": "2026-01-05T02:00:00Z"},
                 "rpo": {"durability": {"fully_replicated": "True", "reason": ""}, "automatic": true, "at_risk_bytes": 0}}},
         })
     }
@@ -399,11 +407,13 @@ mod tests {
         let application = |state: &str| ("applications/mobile/state", json!(state));
         let health = |verdict: Value| ("units/unit-1/health", verdict);
         let archiving = || ("units/unit-1/backups/fault", json!("no space"));
+        let no_backup = || ("units/unit-1/backups/last_at", json!(null));
         let drained = json!({"a": {"requested_by": "li", "at": "2026-01-05T11:00:00Z"}});
 
         #[rustfmt::skip]
         let cases = [
             (vec![], Healthy, "The unit is serving; no data at risk"),
+            (vec![no_backup()], Healthy, "The unit is serving; unit-1 awaits its first backup"),
             (vec![("units/unit-1/rpo/at_risk_bytes", json!(null))], Healthy, "The unit is serving; unit-1 could lose data if a fails"),
             (vec![("units/unit-1/rpo/obstacle", json!("no standby"))], Healthy, "The unit is serving; unit-1 needs an operator if a fails"),
             (vec![application("unavailable"), archiving()], Unavailable,
@@ -413,7 +423,7 @@ mod tests {
             (vec![application("suspended")], Degraded, "Service is limited: emei/web/production/mobile is suspended, and serves nobody"),
             (vec![application("reduced")], Degraded, "Customers are served, but emei/web/production/mobile has only 2 of 3 instances ready"),
             (vec![archiving()], Degraded, "Customers are served, but the backups of unit-1 are failing or damaged"),
-            (vec![("units/unit-1/backups/overdue", json!(true))], Degraded, "Customers are served, but unit-1 has no backup yet"),
+            (vec![no_backup(), ("units/unit-1/backups/overdue", json!(true))], Degraded, "Customers are served, but unit-1 has no backup yet"),
             (vec![("units/unit-1/backups/has_repository", json!(false))], Degraded, "Customers are served, but unit-1 has no backup repository"),
             (vec![("units/unit-1/rpo/automatic", json!(false))], Degraded, "Customers are served, but unit-1 cannot fail over automatically"),
             (vec![("drained", drained)], Degraded, "Customers are served, but the data center a is drained, and gets no new clients"),
