@@ -9,10 +9,17 @@ pub enum ArgumentError {
     Pair,
     #[error("{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)")]
     Time { text: String },
+    #[error("expected a date, a time and a UTC offset, such as 2026-12-26T09:30:00+08:00")]
+    Timestamp,
     #[error(transparent)]
     TimeOutOfRange(#[from] jiff::Error),
     #[error("a trace ID has 32 hexadecimal digits")]
     TraceId,
     #[error("expected condition=TYPE[=STATUS], FIELD.PATH=VALUE or delete")]
     Goal,
+}
+
+/// Parses a time with a UTC offset. No zone is assumed, because the operator and the servers may be in different zones.
+pub fn parse_timestamp(text: &str) -> Result<jiff::Timestamp, ArgumentError> {
+    text.parse().map_err(|_| ArgumentError::Timestamp)
 }

@@ -211,18 +211,42 @@ pub(super) fn backups(
         }
     }
 
-    match view(unit, context)?.backups() {
-        Some(BackupStatus {
-            series: Some(series),
-            windows,
-            ..
-        }) => output::line(format_args!(
-            "current series: {}; {}",
-            series.name,
-            describe_windows(windows)
-        )),
-        _ => Ok(()),
+    let view = view(unit, context)?;
+    let Some(BackupStatus {
+        series: Some(current),
+        windows,
+        ..
+    }) = view.backups()
+    else {
+        return Ok(());
+    };
+
+    for series in all.iter().filter(|series| series.name != current.name) {
+        if let Some(periods) = earlier_periods(series) {
+            output::line(format_args!(
+                "earlier series: {}; restorable: {periods}",
+                series.name
+            ))?;
+        }
     }
+    output::line(format_args!(
+        "current series: {}; {}",
+        current.name,
+        describe_windows(windows)
+    ))
+}
+
+/// The restorable periods of a series whose database has been replaced. The archive does not say when that happened.
+fn earlier_periods(series: &Series) -> Option<String> {
+    let windows = series.windows(Some(Timestamp::MAX));
+    let periods = windows.iter().map(|window| {
+        if window.until == Timestamp::MAX {
+            format!("{:.0} until its database was replaced", window.from)
+        } else {
+            window.to_string()
+        }
+    });
+    (!windows.is_empty()).then(|| join(periods))
 }
 
 pub(super) fn copies(
@@ -326,4 +350,23 @@ pub(super) fn sessions(
     }
 
     table.print()
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_database::series::BackupSet;
+
+    use super::*;
+
+    #[test]
+    fn earlier_series_is_restorable_until_its_replacement() {
+        let mut series = Series::default();
+        assert_eq!(earlier_periods(&series), None);
+
+        series.backups.push(BackupSet::default());
+        assert_eq!(
+            earlier_periods(&series).unwrap(),
+            "1970-01-01T00:00:00Z until its database was replaced"
+        );
+    }
 }

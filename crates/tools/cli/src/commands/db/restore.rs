@@ -25,7 +25,7 @@ pub(super) struct RestoreArgs {
     /// The unit
     unit: UnitId,
     /// The time to restore to, with a UTC offset [default: the end of the archive]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = dujiang_commands::argument_error::parse_timestamp)]
     to: Option<Timestamp>,
     /// Restore only to the end of this backup
     #[arg(long, value_name = "LABEL", conflicts_with = "to")]

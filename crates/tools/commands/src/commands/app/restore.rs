@@ -36,7 +36,7 @@ pub(super) struct RestoreArgs {
     #[arg(value_name = "APPLICATION")]
     name: AppId,
     /// The time to restore to, with a UTC offset [default: the end of the archive]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = crate::argument_error::parse_timestamp)]
     to: Option<Timestamp>,
     /// Restore only this unit, and reconcile it with the others
     #[arg(long, conflicts_with = "into")]
