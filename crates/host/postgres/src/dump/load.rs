@@ -107,7 +107,7 @@ async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
     match found {
         None => Ok(()),
         Some(object) => Err(PostgresError::State(format!(
-            "the dump states no time zone, but {} uses the clock; in `dujiang db psql UNIT --write`, run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
+            "the dump states no time zone, but {} uses the clock; get write access with `dujiang db request-write`, and in `dujiang db psql --write` run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
             object.replace(char::is_control, " ")
         ))),
     }
