@@ -9,9 +9,10 @@ use tokio::fs::File;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 
 use super::Dump;
+use super::error::{DumpError, TRAILER};
 use super::input::CHUNK_BYTES;
 use super::load::is_outbox_object_sql;
-use super::reader::{DumpError, DumpReader, END_OF_DATA, EXPORT_HEADER, TRAILER, is_copy};
+use super::reader::{DumpReader, END_OF_DATA, EXPORT_HEADER, is_copy};
 use super::settings::{ROLE_SETTINGS, export_sql, is_copied_sql};
 use super::statements::StatementFilter;
 use crate::configuration::config::conninfo;

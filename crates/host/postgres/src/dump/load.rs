@@ -11,8 +11,9 @@ use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
 use super::Dump;
+use super::error::DumpError;
 use super::public_grants::PublicGrants;
-use super::reader::{DumpError, DumpReader, is_copy};
+use super::reader::{DumpReader, is_copy};
 use super::row_security::restrict_application;
 use super::settings::{ROLE_SETTINGS, SettingsFilter};
 use super::statements::{StatementFilter, new_owner};

@@ -5,6 +5,7 @@
 //!
 //! A dump is untrusted. It never reaches psql, whose commands run programs and read files, and no superuser runs its SQL.
 
+mod error;
 mod export;
 mod external;
 mod input;
@@ -16,9 +17,10 @@ pub(crate) mod row_security;
 mod settings;
 mod statements;
 
+pub use error::DumpError;
 pub use load::LoadOptions;
 pub(crate) use load::{check_empty, restore};
-pub use reader::{DumpError, check};
+pub use reader::check;
 pub(crate) use settings::{COPIED_SETTINGS, TUNING_SETTINGS};
 
 use crate::replica::Replica;

@@ -2,7 +2,7 @@
 
 use dujiang_types::validation::join;
 
-use super::reader::DumpError;
+use super::error::DumpError;
 use crate::sql::literal;
 
 /// The PostgreSQL settings that an import copies from its source, because they change what statements mean. They
