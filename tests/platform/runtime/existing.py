@@ -54,7 +54,7 @@ def deploy(deployments):
 
     for deployment in deployments:
         for key in deployment.site.secrets:
-            member().run("secret", "set", deployment.name, key, stdin=unique("secret"))
+            member().run("secret", "set", deployment.name, key, stdin=sites.PASSWORD if key == "admin_password" else unique("secret"))
         deployment.deploy()
 
 

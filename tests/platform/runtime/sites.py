@@ -49,6 +49,7 @@ class Site(abc.ABC):
 class Django(Site):
     example = "django"
     name = "archive"
+    secrets = ["key", "admin_password"]
 
     @staticmethod
     def upload_of(text):
@@ -56,7 +57,9 @@ class Django(Site):
 
     def register(self, browser, execute):
         options = ["--noinput", "--username", self.user, "--email", "clerk@example.com"]
-        execute("env", f"DJANGO_SUPERUSER_PASSWORD={PASSWORD}", "python", "manage.py", "createsuperuser", *options)
+        # An image has no jq.
+        read = """python -c 'import json, sys; print(json.load(sys.stdin)["admin_password"])' < "$SECRETS_FILE" """
+        execute("sh", "-c", f'DJANGO_SUPERUSER_PASSWORD=$({read}) python manage.py createsuperuser "$@"', "sh", *options)
 
     def sign_in(self, browser):
         browser.submit("/admin/login/?next=/admin/", {"username": self.user, "password": PASSWORD}, leads_to="/admin/")
