@@ -11,3 +11,6 @@ pub(crate) mod oidc;
 pub(crate) mod passwords;
 pub(crate) mod restrictions;
 pub(crate) mod sessions;
+
+/// The administrator that the installer creates. The account is meant for a password, even if nobody has used it yet.
+pub(crate) const FIRST_USER: &str = "admin";

@@ -28,11 +28,8 @@ use uuid::Uuid;
 use super::sessions::{Attempt, login_response};
 use crate::authn::oidc::{Error, OidcCallback, OidcIdentity, OidcRedirect, TENANTS};
 use crate::authn::sessions::SignIn;
-use crate::authn::{devices, sessions};
+use crate::authn::{FIRST_USER, devices, sessions};
 use crate::state::App;
-
-/// The administrator that the installer creates. The account is meant for a password, even if nobody has used it yet.
-const FIRST_USER: &str = "admin";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -15,6 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::idle_accounts::AccountUse;
 use super::siem::{Cursor, receiver_name};
+use crate::authn::FIRST_USER;
 
 const PASSWORDS: Check = Check("8.1.4.1 a password-change");
 const TRANSPORT: Check = Check("8.1.4.8 a transport-encryption");
@@ -28,8 +29,6 @@ const STORAGE: Check = Check("8.1.4.8 b encryption-at-rest");
 const SIEM: Check = Check("8.1.5.4 d audit-forwarding");
 
 const SET_PROFILE: &str = "set `security.profile` in the platform's settings";
-/// The name of the account that the installer creates.
-const FIRST_USER: &str = "admin";
 /// How far the forwarding may be behind on a busy platform.
 const UNFORWARDED_ENTRIES_MAX: u64 = 100;
 /// How late the controller may be in disabling an idle account. It runs once an hour.
