@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 mod dependencies;
 mod enforce;
 pub(crate) mod extensions;
+pub(crate) mod locale;
 pub(crate) mod logged_tables;
 pub(crate) mod materialized_views;
 pub(crate) mod options;

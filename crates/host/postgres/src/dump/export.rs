@@ -12,12 +12,13 @@ use super::Dump;
 use super::error::{DumpError, TRAILER};
 use super::input::CHUNK_BYTES;
 use super::load::is_outbox_object_sql;
-use super::reader::{DumpReader, END_OF_DATA, EXPORT_HEADER, is_copy};
+use super::reader::{DumpReader, END_OF_DATA, EXPORT_HEADER, EXPORT_LOCALE, is_copy};
 use super::settings::{ROLE_SETTINGS, export_sql, is_copied_sql};
 use super::statements::StatementFilter;
 use crate::configuration::config::conninfo;
 use crate::configuration::settings::ROLE_MAINTENANCE;
 use crate::configuration::state::Upstream;
+use crate::database::locale;
 use crate::database::options::declared_roles_sql;
 use crate::error::{PostgresError, file_error};
 use crate::logical::stream::SCAN_TIMEOUT;
@@ -95,7 +96,9 @@ impl Dump<'_> {
 
         let operation = "list the role's settings";
         let settings: Vec<String> = session.column(operation, &export_sql()).await?;
-        Box::pin(self.write(file, args, &settings.concat())).await?;
+        let locale = locale::options(&session).await?;
+        let preamble = format!("{EXPORT_LOCALE}{locale}\n{}", settings.concat());
+        Box::pin(self.write(file, args, &preamble)).await?;
 
         // A value may be a secret, so only the names are shown.
         let warning = format!(

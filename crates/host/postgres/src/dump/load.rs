@@ -90,14 +90,14 @@ pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> 
     }
 }
 
-/// Fails if a loaded object uses the clock, and neither the dump nor the user has given the application's role a time
-/// zone. The unit's own zone, UTC, would only be a guess.
+/// Fails if a loaded object can depend on the time zone, and neither the dump nor the user has given the application's
+/// role a zone. The unit's own zone, UTC, would only be a guess.
 async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
     let sql = format!(
         "SELECT pg_describe_object(classid, objid, objsubid) FROM ({}) AS objects
          WHERE {IS_APPLICATION_SCHEMA} AND NOT {} AND NOT EXISTS (SELECT FROM ({ROLE_SETTINGS}) AS settings WHERE name = 'TimeZone')
          ORDER BY 1 LIMIT 1",
-        include_str!("clock.sql"),
+        include_str!("time_zone.sql"),
         is_outbox_object_sql()
     );
     let found: Option<String> = session
@@ -108,7 +108,7 @@ async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
     match found {
         None => Ok(()),
         Some(object) => Err(PostgresError::State(format!(
-            "the dump states no time zone, but {} uses the clock; get write access with `dujiang db request-write`, and in `dujiang db psql --write` run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
+            "the dump states no time zone, but {} can depend on it; get write access with `dujiang db request-write`, and in `dujiang db psql --write` run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
             object.replace(char::is_control, " ")
         ))),
     }
@@ -149,6 +149,10 @@ pub(super) async fn restore_from(
         // A dump has a transaction of its own around its large objects.
         if matches!(statement.as_str(), "BEGIN;" | "COMMIT;") {
             continue;
+        }
+
+        if let Some(locale) = reader.locale.take() {
+            filter.locale_warning = locale.require(session).await?;
         }
 
         let line = reader.line;
@@ -359,8 +363,8 @@ impl Dump<'_> {
     /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded`] makes the commit durable.
     ///
     /// # Errors
-    /// If the dump is truncated, a statement fails, the time zone is needed but unknown, or the database is not empty
-    /// and may not be replaced. Nothing has changed then.
+    /// If the dump is truncated, a statement fails, the time zone is needed but unknown, the dump states another
+    /// locale, or the database is not empty and may not be replaced. Nothing has changed then.
     pub async fn load(
         self,
         file: &Path,

@@ -9,11 +9,14 @@ use tokio::io::AsyncReadExt as _;
 use super::error::{DumpError, TRAILER};
 use super::input::{CHUNK_BYTES, Decoding, Input, Source};
 use super::settings::SettingsFilter;
+use crate::database::locale::Locale;
 
 const HEADER: &str = "-- PostgreSQL database dump";
 pub(super) const END_OF_DATA: &[u8] = b"\\.\n";
 /// The comment by which an import recognizes an export of the platform.
 pub(super) const EXPORT_HEADER: &str = "-- Dujiang database export";
+/// The start of the comment in which an export states its locale.
+pub(super) const EXPORT_LOCALE: &str = "-- Locale: ";
 /// A dump declares its encoding within this many bytes.
 const HEAD_BYTES: u64 = 4096;
 const STATEMENT_BYTES_MAX: usize = 16 << 20;
@@ -84,6 +87,15 @@ fn created_extension(statement: &str) -> Option<&str> {
         .split([' ', ';'])
         .next()?;
     Some(name.trim_matches('"'))
+}
+
+/// The locale that a line between two statements states for the dump's database.
+fn stated_locale(line: &str) -> Option<Locale> {
+    let options = match line.strip_prefix("CREATE DATABASE ") {
+        Some(rest) => rest.rsplit_once(" WITH TEMPLATE = template0 ")?.1,
+        None => line.strip_prefix(EXPORT_LOCALE)?,
+    };
+    Locale::parse(options.trim_end_matches(';'))
 }
 
 /// Scans the lines of one SQL statement of a dump, and tracks quotes and parentheses to find the line that ends the
@@ -168,6 +180,8 @@ pub(super) struct DumpReader {
     pub(super) encoding: Option<String>,
     /// Whether the reader has passed the header of an export.
     pub(super) is_export: bool,
+    /// The locale of the dump's database, once the reader has passed the line that states the locale.
+    pub(super) locale: Option<Locale>,
     /// The number of `CREATE DATABASE` statements that have been read.
     databases: u64,
     /// Whether the first line ends with CRLF. Windows has then also added a CR to each line break within a value.
@@ -203,6 +217,7 @@ impl DumpReader {
             line: 0,
             encoding: None,
             is_export: false,
+            locale: None,
             databases: 0,
             has_crlf: false,
             is_in_data: false,
@@ -254,6 +269,7 @@ impl DumpReader {
             if statement.is_empty() {
                 let text = text.trim();
                 self.is_export |= text == EXPORT_HEADER;
+                self.locale = stated_locale(text).or(self.locale.take());
                 if text.starts_with(HEADER) {
                     is_complete = text == TRAILER;
                 }

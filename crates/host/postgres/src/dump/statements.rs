@@ -74,6 +74,8 @@ pub(super) struct StatementFilter {
     pub(super) declared_roles: BTreeSet<String>,
     other_roles: BTreeSet<String>,
     has_publications: bool,
+    /// How the database's locale differs from the dump's, if the difference was accepted.
+    pub(super) locale_warning: Option<String>,
     pub(super) omitted_grants: OmittedGrants,
     /// Whether `REFRESH MATERIALIZED VIEW` statements are skipped, which leaves materialized views empty.
     pub(super) omits_refreshes: bool,
@@ -145,10 +147,10 @@ impl StatementFilter {
         Some(statement)
     }
 
-    /// Warnings for the user about how the imported database differs from the original: replaced roles and omitted
-    /// publications.
+    /// Warnings for the user about how the imported database differs from the original: its locale, replaced roles and
+    /// omitted publications.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.locale_warning.clone());
         if !self.other_roles.is_empty() {
             warnings.push(format!(
                 "the application's role replaces {}; only the roles in `database.roles` keep their objects and privileges",

@@ -17,7 +17,8 @@ use super::source::{
     OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
 };
 use super::untrusted_code::{check_code, wait_for_open_transactions};
-use crate::database::options::{compare_locales, declared_roles_sql};
+use crate::database::locale::{self, Locale};
+use crate::database::options::declared_roles_sql;
 use crate::dump::{COPIED_SETTINGS, TUNING_SETTINGS, check_empty, row_security};
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
@@ -258,8 +259,8 @@ impl Import<'_> {
         warnings.extend(old_readers(&remote).await?);
         warnings.extend(superuser_warnings(&remote, &local).await?);
         extension_versions(&remote, &local).await?;
-        if compare_locales(&remote, &local).await.is_err() {
-            warnings.push("the source has another locale than `database.locale`, so text may sort differently".to_owned());
+        if let Some(locale) = Locale::parse(&locale::options(&remote).await?) {
+            warnings.extend(locale.require(&local).await?);
         }
         Ok(warnings)
     }

@@ -32,6 +32,8 @@ use crate::support::{Node, set, settings, temp_dir, wait_for};
 const PASSWORD: &str = "a:b\\c d";
 pub(crate) const CLOSE_FENCE: &str =
     "DELETE FROM dujiang.slots; INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')";
+/// A plain dump states no time zone, and the view `daily_writes` depends on the zone.
+const CHOOSE_ZONE: &str = "ALTER ROLE CURRENT_USER SET timezone = 'UTC'";
 const SLOT_EXISTS: &str =
     "EXISTS (SELECT FROM pg_replication_slots WHERE confirmed_flush_lsn IS NOT NULL)";
 const IS_RELEASED: &str =
@@ -74,7 +76,7 @@ impl PlainServer {
         server.installation.chown(&password).unwrap();
         server.output(
             "initdb",
-            "--no-sync -U postgres -A scram-sha-256 --pwfile=password -E UTF8 --locale=C data",
+            "--no-sync -U postgres -A scram-sha-256 --pwfile=password -E UTF8 --locale=C.UTF-8 data",
         );
 
         server.output(
@@ -477,6 +479,7 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
     let dump = server.output("pg_dump", "shop");
     let file = server.dir.join("dump.sql");
     fs::write(&file, &dump).unwrap();
+    run(&node.connect().await.unwrap(), &[CHOOSE_ZONE]).await;
     load(replica, &file, "first", false).await.unwrap();
     assert_fails(load(replica, &file, "second", false).await, "is not empty");
 
@@ -561,6 +564,7 @@ async fn declared_roles_keep_exactly_their_privileges() {
     let replica = &node.replica;
     let file = server.dir.join("dump.sql");
     fs::write(&file, server.output("pg_dump", "shop")).unwrap();
+    run(&node.connect().await.unwrap(), &[CHOOSE_ZONE]).await;
     load(replica, &file, "dump", false).await.unwrap();
     assert_declared_privileges(&node.connect().await.unwrap()).await;
     let reader = node.connect_as("dujiang_readonly").await.unwrap();

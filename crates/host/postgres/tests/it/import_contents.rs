@@ -9,11 +9,12 @@ use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate};
 use crate::extensions::{BRANCHES, primary_with_extension};
+use crate::fixtures::{TTL_LONG_MS, promote};
 use crate::import::{
     CLOSE_FENCE, PlainServer, assert_fails, import_from, load, primary_with_roles,
 };
 use crate::logical::assert_holds;
-use crate::support::temp_dir;
+use crate::support::{Node, set, settings, temp_dir};
 
 /// Two tables in which a customer sees one row. The second belongs to a declared role.
 const ACCOUNTS: &str = "
@@ -46,6 +47,41 @@ const AMBIGUITIES: [(&str, &str, &str); 4] = [
         "REVOKE ALL ON ALL TABLES IN SCHEMA public FROM web",
         "the roles web may use only some tables or columns",
     ),
+];
+
+/// Definitions that use times, and mean the same in every time zone.
+const ZONE_INDEPENDENT: &str = "
+    CREATE TABLE payments (at timestamptz DEFAULT now() CHECK (at > '2020-01-01 00:00+08'), day date, local timestamp);
+    CREATE TABLE 流水 (at timestamptz); CREATE TABLE 客户 (id serial, born date);
+    CREATE INDEX ON payments (((at AT TIME ZONE 'Asia/Shanghai')::date));
+    CREATE VIEW latest AS SELECT max(at), (max(at) AT TIME ZONE 'UTC')::date AS day, date_trunc('day', max(local)) FROM payments;
+    CREATE VIEW labels AS SELECT concat(id, born), born::text FROM 客户;
+    CREATE FUNCTION oldest() RETURNS date LANGUAGE sql AS 'SELECT min(born)::date FROM public.客户'";
+
+/// Objects whose result depends on the time zone. They build on [`ZONE_INDEPENDENT`].
+const ZONE_DEPENDENT: [&str; 20] = [
+    "TABLE t (at timestamp DEFAULT now())",
+    "TABLE t (at timestamptz DEFAULT current_date)",
+    "TABLE t (at timestamptz DEFAULT make_timestamptz(2026, 1, 1, 0, 0, 0))",
+    "TABLE t (day date DEFAULT timestamptz '2026-01-01 20:00+00')",
+    "TABLE t (at timestamptz, day date, CHECK (at >= day))",
+    "DOMAIN opening AS timestamptz CHECK (extract(hour FROM VALUE) >= 9)",
+    "VIEW v AS SELECT current_date",
+    "VIEW v AS SELECT at::date FROM payments",
+    "VIEW v AS SELECT at::text FROM payments",
+    "VIEW v AS SELECT to_jsonb(payments) FROM payments",
+    "MATERIALIZED VIEW v AS SELECT date_trunc('day', at) FROM payments",
+    "TABLE t (at timestamptz); CREATE POLICY p ON t USING (to_char(at, 'D') <> '1')",
+    "TABLE t (at timestamptz); CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW WHEN (OLD.at::date < NEW.at::date)
+        EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    "TABLE t (at timestamptz, day date); CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.day := NEW.at; RETURN NEW; END';
+        CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION f()",
+    "FUNCTION f() RETURNS date LANGUAGE sql AS 'SELECT now()::date'",
+    "FUNCTION f(at timestamptz) RETURNS date RETURN at::date",
+    "FUNCTION f(at timestamptz) RETURNS date LANGUAGE plpgsql AS 'BEGIN RETURN at; END'",
+    "FUNCTION f(seconds bigint) RETURNS date LANGUAGE sql AS 'SELECT to_timestamp(seconds)::date'",
+    "FUNCTION f() RETURNS date LANGUAGE sql AS 'SELECT max(at)::date FROM public.PAYMENTS'",
+    "FUNCTION f() RETURNS date LANGUAGE sql AS 'SELECT max(at)::date FROM public.流水'",
 ];
 
 /// The condition that a session sees `count` rows in each relation of [`ACCOUNTS`].
@@ -109,25 +145,25 @@ async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
     let file = server.dir.join("dump.sql");
     let dump = |args: &str| fs::write(&file, server.output("pg_dump", args)).unwrap();
 
-    for object in [
-        "TABLE sales.t (at timestamp DEFAULT now())",
-        "VIEW sales.v AS SELECT current_date",
-        "FUNCTION sales.f() RETURNS date LANGUAGE sql AS 'SELECT now()::date'",
-    ] {
-        let create =
-            format!("DROP SCHEMA IF EXISTS sales CASCADE; CREATE SCHEMA sales; CREATE {object}");
+    run(&source, &[ZONE_INDEPENDENT]).await;
+    dump("copy");
+    load(replica, &file, "independent", false).await.unwrap();
+
+    for object in ZONE_DEPENDENT {
+        let create = format!(
+            "DROP SCHEMA IF EXISTS sales CASCADE; CREATE SCHEMA sales; SET search_path = sales, public; CREATE {object}"
+        );
         run(&source, &[&create]).await;
         dump("copy");
-        assert_fails(
-            load(replica, &file, "refused", false).await,
-            "states no time zone",
-        );
+        let result = load(replica, &file, "refused", true).await;
+        assert!(result.is_err(), "{object}");
+        assert_fails(result, "states no time zone");
     }
 
     let app = node.connect().await.unwrap();
     assert_holds(&app, "to_regnamespace('sales') IS NULL").await;
     run(&app, &["ALTER ROLE CURRENT_USER SET timezone = 'UTC'"]).await;
-    load(replica, &file, "chosen", false).await.unwrap();
+    load(replica, &file, "chosen", true).await.unwrap();
     assert!(app.batch_execute("SELECT").await.is_err());
 
     let settings = "ALTER DATABASE copy SET timezone = 'Asia/Shanghai'; ALTER DATABASE copy SET lock_timeout = '77s';
@@ -147,6 +183,64 @@ async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
     run(&app, &["ALTER ROLE CURRENT_USER RESET ALL"]).await;
     load(replica, &file, "export", true).await.unwrap();
     assert_holds(&node.connect().await.unwrap(), is_kept).await;
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn imports_need_the_locale_of_their_source() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let (plain, _lease) = Box::pin(primary_with_roles(dir.path())).await;
+    let mut settings = settings(dir.path(), "b");
+    settings.options.locale = Some("zh-CN".to_owned());
+    let chinese = Node::with(settings).await;
+    chinese.replica.init().await.unwrap();
+    let _lease = Box::pin(promote(&chinese, 1, &set(0, &[]), TTL_LONG_MS)).await;
+    chinese.replica.open_admission().await.unwrap();
+
+    let admin = server.connect("postgres", "postgres").await.unwrap();
+    let file = server.dir.join("dump.sql");
+    let import = import_from(server.address, None, &plain.replica);
+    let in_chinese = "`database: { locale: zh-CN, ctype: C.UTF-8 }`";
+    for (options, remedy) in [
+        ("LOCALE 'C'", "`database: { ctype: C }`"),
+        ("LOCALE_PROVIDER icu ICU_LOCALE 'zh-CN'", in_chinese),
+    ] {
+        let create = format!("CREATE DATABASE shop TEMPLATE template0 {options}");
+        run(&admin, &["DROP DATABASE shop WITH (FORCE)", &create]).await;
+        let source = server.connect("postgres", "shop").await.unwrap();
+        let names =
+            "CREATE TABLE names (name text PRIMARY KEY); INSERT INTO names VALUES ('张'), ('李')";
+        run(&source, &[names]).await;
+
+        server.output("pg_dump", "--format=custom --file=archive shop");
+        server.output("pg_restore", "--create --file=dump.sql archive");
+        assert_fails(load(&plain.replica, &file, "refused", true).await, remedy);
+        let check = Import::check(&plain.replica, &import.source, true, false);
+        assert_fails(Box::pin(check).await, remedy);
+    }
+
+    let warnings = load(&chinese.replica, &file, "same", false).await.unwrap();
+    assert!(!warnings.concat().contains("ICU"), "{warnings:?}");
+    assert_holds(
+        &chinese.connect().await.unwrap(),
+        "min(name) = '李' FROM names",
+    )
+    .await;
+
+    Box::pin(Dump::new(&chinese.replica).export(&file))
+        .await
+        .unwrap();
+    assert_fails(
+        load(&plain.replica, &file, "refused", true).await,
+        in_chinese,
+    );
+    load(&chinese.replica, &file, "export", true).await.unwrap();
+    assert_holds(
+        &plain.connect().await.unwrap(),
+        "to_regclass('names') IS NULL",
+    )
+    .await;
 }
 
 #[tokio::test]
