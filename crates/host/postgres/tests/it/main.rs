@@ -16,6 +16,7 @@ mod failure_modes;
 mod fake_agent;
 mod fixtures;
 mod guard;
+mod host_access;
 mod host_faults;
 mod import;
 mod import_code;
