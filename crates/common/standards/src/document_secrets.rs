@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 
 use dujiang_api::application::member_set::RESERVED_SECRET_PREFIX;
 use dujiang_api::config::documents::{REFERENCE_START, references};
+use dujiang_api::config::secret_names::SECRET_ENDINGS;
 use dujiang_types::Secret;
 use jiff::Timestamp;
 use regex::bytes::Regex;
@@ -25,10 +26,13 @@ fn pattern(source: &str) -> Regex {
 }
 
 /// Matches a property's path without `-` and `_`. Covers the names that the standard `spring-no-secrets` reports.
+///
+/// A false match does no harm in a document, so names that only suggest a secret, such as `key`, count too.
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(
-        r"(pass(word|wd|phrase)s?|pwd|(^|[.]|db|key|store|user|require)pass|secrets?|token|credentials?|salt|keys?|(^|[.])sk|authorization|(passwords|secrets)[.]\w+)[\d\[\]]*$",
-    )
+    let certain = SECRET_ENDINGS.join("|");
+    pattern(&format!(
+        r"({certain}|pass(word|wd|phrase)s|pwd|(^|[.])pass|secrets|credentials?|salt|keys?|(^|[.])sk|authorization|(passwords|secrets)[.]\w+)[\d\[\]]*$"
+    ))
 });
 static PUBLIC_NAME: LazyLock<Regex> = LazyLock::new(|| {
     pattern(

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
-use crate::command_line::{MASK, SECRETS, mask_argument, mask_script};
+use crate::command_line::{MASK, mask_argument, mask_script};
 
 /// The `result` of an audit entry whose request has completed.
 pub const DONE: &str = "done";
@@ -30,6 +30,8 @@ const RESTORE: &str = "store.restore";
 /// backup.
 const RESUMES_AFTER: &str = "resumes_after";
 
+/// The words that make a field of the API secret, wherever they stand in its name.
+const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
 /// The security settings whose names look like secrets. An auditor must see their values.
 const NOT_SECRETS: [&str; 2] = ["password_max_age_days", "password_history"];
 /// The largest document that an audit entry stores. A larger document is replaced by its size and digest.
@@ -580,6 +582,7 @@ mod tests {
             (r#"sh,-c,x --token "a\"b""#, r#"sh,-c,x --token "***""#),
             ("sh,-c,x --token \\\n a; y", "sh,-c,x --token \\\n ***; y"),
             ("sh,-c,x --password=\u{5bc6}", "sh,-c,x --password=***"),
+            ("keytool,-storepass,a", "keytool,-storepass,***"),
             ("sh,-c,x redis://:a@db", "sh,-c,x redis://***@db"),
         ] {
             assert!(contains_secret(&command(line)), "{line}");

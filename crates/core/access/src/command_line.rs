@@ -4,20 +4,10 @@
 
 use std::ops::Range;
 
+use dujiang_api::config::secret_names::SECRET_ENDINGS;
+
 /// The text that an audit entry shows in place of a secret value.
 pub(crate) const MASK: &str = "***";
-/// The words that make the name of a field, an option or a variable secret.
-pub(crate) const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
-/// Further words with which programs end the name of a secret option or variable.
-const PROGRAM_SECRETS: [&str; 7] = [
-    "passwd",
-    "passphrase",
-    "_pass",
-    "_pwd",
-    "access_key",
-    "api_key",
-    "secret_key",
-];
 
 /// Whether a command contains a literal secret: as the value of an option or a variable, or as the password of a URL.
 pub fn contains_secret(command: &[String]) -> bool {
@@ -118,10 +108,10 @@ fn is_secret_name(name: &str) -> bool {
     }
 
     let name = name.to_ascii_lowercase().replace(['-', '.'], "_");
-    SECRETS
-        .iter()
-        .chain(&PROGRAM_SECRETS)
-        .any(|word| name.ends_with(word))
+    let joined = name.replace('_', "");
+    // These two count only as a word of their own, because `--bypass` and `PWD` hold no secret.
+    let is_abbreviated = name.ends_with("_pass") || name.ends_with("_pwd");
+    is_abbreviated || SECRET_ENDINGS.iter().any(|word| joined.ends_with(word))
 }
 
 /// Whether a value is neither empty, a switch, nor a reference to a variable or to the output of a command.

@@ -1,6 +1,7 @@
 //! The `Config` and `Secret` kinds: settings that an application's instances reload while they run.
 
 pub mod documents;
+pub mod secret_names;
 pub mod escaping;
 
 use std::collections::BTreeMap;
