@@ -40,6 +40,16 @@ test('reports a drained data center and overdue backups with their commands', ()
   ]);
 });
 
+test('a failed backup of a service is a notice about that service, in its environment', () => {
+  const title = 'the backups of the service orders are failing or overdue';
+  const problem = { subject: 'backups', id: 'services/orders', state: 'degraded', interrupts: false, starting: false, title, detail: 'no space', next: {} } as const;
+  const backup_faults = [{ data: 'service' as const, id: 'orders', name: 'orders', scope: 'emei/web/production' }];
+  const status = { ...testStatus(...healthyUnits()), backup_faults, summary: { state: 'degraded' as const, headline: '', problems: [problem] } };
+
+  expect(collectNotices(status, [])).toMatchObject([{ tone: 'critical', scope: 'emei/web/production', subject: { plural: 'services', id: 'orders' } }]);
+  expect(translateText(title)).toBe('服务 orders 的备份失败或已逾期');
+});
+
 test('a lost region shows an outage, the bound of the loss and the recovery', () => {
   const next = { runbook: 'RegionLoss', command: 'dujiang platform recover --region chengdu' };
   const health = { state: 'unavailable', fault: { part: 'host', remedy: 'operator', message: '', next } } as const;

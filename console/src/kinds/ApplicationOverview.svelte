@@ -1,7 +1,8 @@
-<!-- Overview tab of an application: rollout, instances, metrics, logs, consumers, SLOs and operations. -->
+<!-- Overview tab of an application: rollout, instances, members' backups, metrics, logs, consumers, SLOs and operations. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
+  import ServiceBackups from '../components/catalog/ServiceBackups.svelte';
   import UsedServices from '../components/catalog/UsedServices.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
@@ -20,12 +21,15 @@
 
   const application = $derived(live.applications[name]);
   const hasMembers = $derived(!!application?.spec.members);
+  // The members of a service have their backups on the service's page.
+  const hasMemberBackups = $derived(!!application?.spec.members?.scripts?.backup?.length && application.spec.service_generation == null);
   const units = $derived(live.units.filter(({ spec }) => spec.application === name).map(({ metadata }) => idOf(metadata)));
 </script>
 
 {#if application}<RolloutStatus {application} />{/if}
 <InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
 {#if application}<ProcessTable {application} /><UsedServices {application} />{/if}
+{#if application && hasMemberBackups}<ServiceBackups resource={application} subject="service" />{/if}
 <MetricPanels panels={hasMembers ? panelsOf.service(name) : panelsOf.application(name)} />
 <JvmPanels labels={{ process: name }} />
 <RecentLogs query="process={name}" />

@@ -31,6 +31,7 @@ export interface Notice {
     | { name: 'alert'; labels: Record<string, string>; summary: string }
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'backups'; unit: string; title: string }
+    | { name: 'otherBackups'; plural: string; id: string; title: string }
     | { name: 'drain'; dc: string; title: string }
     | { name: 'suspended'; application: string; title: string }
     | { name: 'noLeader' }
@@ -101,7 +102,13 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
   // The summary's other problems have more detailed notices.
   for (const { subject, id, title, detail, next } of status.summary?.problems ?? []) {
     const application = subject === 'application' ? status.applications?.[id] : undefined;
-    if (subject === 'backups') add(status.units[id]?.backups?.fault ? 'critical' : 'warning', { name: 'backups', unit: id, title }, detail, undefined, { next });
+    // Only a unit's id comes without its plural.
+    const [plural = '', owner] = id.split('/');
+    if (subject === 'backups' && owner) {
+      const scope = status.backup_faults?.find((fault) => fault.id === owner)?.scope;
+      add(detail ? 'critical' : 'warning', { name: 'otherBackups', plural, id: owner, title }, detail, scope, { next });
+    }
+    if (subject === 'backups' && !owner) add(status.units[id]?.backups?.fault ? 'critical' : 'warning', { name: 'backups', unit: id, title }, detail, undefined, { next });
     if (subject === 'drain') add('warning', { name: 'drain', dc: id, title }, detail, undefined, { next });
     if (application?.state === 'suspended') add('warning', { name: 'suspended', application: id, title }, detail, application.scope, { next });
   }

@@ -148,6 +148,13 @@ async fn restore_replaces_nothing_without_a_sound_backup_and_a_way_back() {
     assert!(failure().contains("no space"), "{}", failure());
     assert_eq!(case.loads(), 0);
 
+    let summary = platform.server.get("/v1/status").await["summary"].take();
+    let mut problems = summary["problems"].as_array().unwrap().iter();
+    let id = format!("services/{}", platform.service().id());
+    let problem = problems.find(|problem| problem["id"] == id).unwrap();
+    assert_eq!(problem["detail"], failure());
+    assert_eq!(summary["state"], "degraded");
+
     assert_eq!(restore(true).await, OperationState::Succeeded);
     assert_eq!(case.loads(), 1);
 }

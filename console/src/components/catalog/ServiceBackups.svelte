@@ -1,6 +1,6 @@
-<!-- The backups of a service or a durable cache, newest first, with the buttons that take and restore a backup. -->
+<!-- The backups of a service, of an application's own members or of a durable cache, newest first, with the buttons that take and restore a backup. -->
 <script lang="ts">
-  import type { Cache, Service } from '../../api/generated';
+  import type { Application, Cache, Service } from '../../api/generated';
   import { serverText, t } from '../../i18n/index.svelte';
   import { readyCondition } from '../../model/cloud';
   import { formatBytes, formatTime } from '../../model/format';
@@ -12,13 +12,15 @@
   import Table from '../ui/Table.svelte';
   import RestoreServiceDialog from './RestoreServiceDialog.svelte';
 
-  let { resource, subject }: { resource: Service | Cache; subject: 'service' | 'cache' } = $props();
+  let { resource, subject }: { resource: Service | Application | Cache; subject: 'service' | 'cache' } = $props();
 
   const { metadata, status } = $derived(resource);
+  const record = $derived('revisions' in status ? status.member_backups : (status as (Service | Cache)['status']));
   const target = $derived({ [subject === 'cache' ? 'application' : 'service']: idOf(metadata) });
   const { fields, nav, catalog: text } = $derived(t());
-  const backups = $derived([...(status.backups ?? [])].reverse());
-  const isReady = $derived(readyCondition(status)?.status === 'True');
+  const backups = $derived([...(record?.backups ?? [])].reverse());
+  // An application has no condition `Ready`. The server refuses a backup for which no member is ready.
+  const isReady = $derived('revisions' in status || readyCondition(status)?.status === 'True');
 </script>
 
 <Section title={nav.backups}>
@@ -27,7 +29,7 @@
       <WorkflowButton type={`backup-${subject}`} params={target} subject={metadata.name} permission="applications.backup" blocked={!isReady && text.states.unready} />
     </div>
   {/snippet}
-  {#if status.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> {serverText(status.backup_failure)}</p>{/if}
+  {#if record?.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> {serverText(record.backup_failure)}</p>{/if}
   {#if backups.length > 0}
     <Table label={nav.backups} columns={[fields.backup, fields.at, { numeric: text.size }, fields.actions]} items={backups} key={({ id }) => id}>
       {#snippet row(backup)}

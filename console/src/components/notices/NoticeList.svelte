@@ -36,6 +36,7 @@
     if ('operation' in subject) return pathTo('operations', subject.operation);
     if ('scope' in subject) return `/portal${queryString({ scope: subject.scope })}`;
     if (subject.name === 'resource') return pathTo(discovery.find(subject.kind)?.plural ?? '', subject.id);
+    if (subject.name === 'otherBackups') return pathTo(subject.plural, subject.id);
     if (subject.name === 'alert') return '/alerts';
     if (session.isTenantUser) return undefined;
     if ('dc' in subject) return pathTo('datacenters', subject.dc);

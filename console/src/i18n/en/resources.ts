@@ -59,6 +59,7 @@ function notice(subject: Notice['subject']): string {
     case 'expiry':
       return `${subject.scope} will be deleted at ${formatTime(subject.at)}`;
     case 'backups':
+    case 'otherBackups':
     case 'drain':
     case 'suspended':
       return subject.title;

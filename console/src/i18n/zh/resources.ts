@@ -59,6 +59,7 @@ function notice(subject: Notice['subject']): string {
     case 'expiry':
       return `环境 ${subject.scope} 将于 ${formatTime(subject.at)} 到期删除`;
     case 'backups':
+    case 'otherBackups':
     case 'drain':
     case 'suspended':
       return subject.title;

@@ -1,10 +1,14 @@
-//! Judges whether the backups of each unit are intact and as recent as their schedule requires.
+//! Judges whether the backups of each unit, and of all other data, are intact and as recent as their schedule requires.
 
 use std::collections::BTreeMap;
 
-use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule};
-use dujiang_api::status::BackupView;
+use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
+use dujiang_api::status::{BackedUpData, BackupFault, BackupView};
+use dujiang_api::storage::bucket::BucketSpec;
+use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_api::unit::Unit;
+use dujiang_api::{Kind, Object};
+use dujiang_control_core::backup_history::{self, BackupHistory};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec, DatabaseState};
 use dujiang_database::series::BACKUPS_INTACT;
@@ -61,6 +65,52 @@ pub(crate) fn view(
             .zip(history)
             .is_some_and(|(repository, history)| history.is_overdue(repository.spec.schedule, now)),
     })
+}
+
+/// The data outside the units whose backups fail or are overdue, by the same rule as their alerts.
+pub(crate) fn faults(cache: &ResourceCache, now: Timestamp) -> Vec<BackupFault> {
+    let repository = cache.get::<BackupRepositorySpec>(DEFAULT_REPOSITORY);
+    let schedule = repository.map_or_default(|repository| repository.spec.schedule);
+    let mut search = FaultSearch {
+        schedule,
+        now,
+        found: Vec::new(),
+    };
+
+    search.add(BackedUpData::Service, backup_history::services(cache));
+    search.add(BackedUpData::Members, backup_history::members(cache));
+    search.add(BackedUpData::Cache, backup_history::caches(cache));
+    let volumes = backup_history::files::<ReplicatedVolumeSpec>(cache);
+    search.add(BackedUpData::Volume, volumes);
+    let buckets = backup_history::files::<BucketSpec>(cache);
+    search.add(BackedUpData::Bucket, buckets);
+    search.found
+}
+
+struct FaultSearch {
+    schedule: BackupSchedule,
+    now: Timestamp,
+    found: Vec<BackupFault>,
+}
+
+impl FaultSearch {
+    fn add<'a, K: Kind>(
+        &mut self,
+        data: BackedUpData,
+        histories: impl Iterator<Item = (&'a Object<K>, BackupHistory<'a>)>,
+    ) {
+        for (resource, history) in histories {
+            if history.is_overdue(self.schedule, self.now) {
+                self.found.push(BackupFault {
+                    data,
+                    id: resource.id().to_owned(),
+                    name: resource.name().to_owned(),
+                    scope: resource.scope().clone(),
+                    failure: history.failure.map(str::to_owned),
+                });
+            }
+        }
+    }
 }
 
 impl History {

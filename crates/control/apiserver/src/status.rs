@@ -86,6 +86,7 @@ pub(crate) fn status(cluster: &Cluster) -> Status {
         summary: Summary::default(),
         applications: applications(cluster, &cache, &units, &agents),
         units,
+        backup_faults: backup_health::faults(&cache, cluster.now()),
         hosts,
         agents,
         gateways: gateways(cluster, &cache),

@@ -15,6 +15,7 @@ pub mod approval;
 pub mod archive;
 pub mod audit;
 pub mod authz;
+pub mod backup_history;
 pub mod body;
 pub mod cache;
 pub mod caller;

@@ -92,6 +92,7 @@ impl Visibility {
             summary: Summary::default(),
             applications: status.applications,
             units: status.units,
+            backup_faults: status.backup_faults,
             agents: agents.collect(),
             // The scope of a corrupt record is unknown.
             unreadable: BTreeMap::new(),

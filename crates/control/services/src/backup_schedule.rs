@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::application::Application;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::service::{BackupService, Service, ServiceSpec};
-use dujiang_api::storage::cache::{BackupCache, Cache, DurableCacheSpec};
-use dujiang_control_core::Cluster;
+use dujiang_api::service::{BackupService, Service};
+use dujiang_api::storage::cache::{BackupCache, Cache};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
-use dujiang_databases::file_backups::{self, BackupHistory};
+use dujiang_control_core::{Cluster, backup_history};
+use dujiang_databases::file_backups;
 use dujiang_store::Txn;
 use dujiang_types::AppId;
 use dujiang_types::version::Feature;
@@ -34,43 +34,23 @@ impl Controller for BackupScheduler {
         let schedule = file_backups::repository(cluster)
             .ok()
             .map(|repository| repository.schedule);
-        let has_backups = |service: &&Service| {
-            let application = cache.get::<ApplicationSpec>(service.id());
-            application.is_some_and(|application| {
-                let mut members = application.spec.members.iter();
-                application.is_active() && members.any(|spec| !spec.scripts.backup.is_empty())
-            })
-        };
         let unfinished: Vec<&OperationSpec> = cache
             .list::<OperationSpec>()
             .filter(|operation| !operation.status.state.is_finished())
             .map(|operation| &operation.spec)
             .collect();
 
-        let is_running = |durable: &&Cache| {
-            let application = cache.get::<ApplicationSpec>(durable.id());
-            application.is_some_and(|application| {
-                application.is_active() && application.spec.has_durable_cache()
-            })
-        };
-        let services = cache
-            .list::<ServiceSpec>()
-            .filter(has_backups)
-            .map(Subject::Service);
-        let caches = cache
-            .list::<DurableCacheSpec>()
-            .filter(is_running)
-            .map(Subject::Cache);
-        let members = cache
-            .list::<ApplicationSpec>()
-            .filter(|application| application.is_active() && application.spec.backs_up_members())
-            .map(Subject::Members);
-        let subjects: Vec<Subject<'_>> = services.chain(members).chain(caches).collect();
+        let services = backup_history::services(&cache)
+            .map(|(service, history)| (Subject::Service(service), history));
+        let members = backup_history::members(&cache)
+            .map(|(application, history)| (Subject::Members(application), history));
+        let caches = backup_history::caches(&cache)
+            .map(|(durable, history)| (Subject::Cache(durable), history));
+        let subjects: Vec<_> = services.chain(members).chain(caches).collect();
 
         let mut overdue = Vec::new();
         let mut due = Vec::new();
-        for subject in subjects {
-            let history = subject.history();
+        for (subject, history) in subjects {
             let is_overdue = history.is_overdue(schedule.unwrap_or_default(), cluster.now());
             overdue.push((
                 vec![("application", subject.id().to_owned())],
@@ -92,7 +72,7 @@ impl Controller for BackupScheduler {
                     .any(|spec| spec.target.name == subject.id());
             if !is_busy && schedule.is_some_and(|schedule| history.is_due(schedule, cluster.now()))
             {
-                due.push(subject);
+                due.push((subject, history.scheduled_at));
             }
         }
         cluster.metrics.set_gauge(
@@ -107,8 +87,8 @@ impl Controller for BackupScheduler {
             .count();
         let next = due
             .into_iter()
-            .min_by_key(|subject| subject.history().scheduled_at);
-        if let Some(subject) = next
+            .min_by_key(|(_, scheduled_at)| *scheduled_at);
+        if let Some((subject, _)) = next
             && running < file_backups::CONCURRENT_MAX
         {
             cluster.commit(subject.start(cluster.now())?).await?;
@@ -131,38 +111,6 @@ impl<'a> Subject<'a> {
             Self::Service(service) => service.id(),
             Self::Members(application) => application.id(),
             Self::Cache(cache) => cache.id(),
-        }
-    }
-
-    fn history(self) -> BackupHistory<'a> {
-        match self {
-            Self::Service(Service {
-                metadata, status, ..
-            }) => BackupHistory {
-                created_at: metadata.created_at.unwrap_or_default(),
-                last: status.backups.last(),
-                has_failed: status.backup_failure.is_some(),
-                scheduled_at: status.backup_scheduled_at,
-            },
-            Self::Members(Application {
-                metadata, status, ..
-            }) => {
-                let stored = status.member_backups.as_deref();
-                BackupHistory {
-                    created_at: metadata.created_at.unwrap_or_default(),
-                    last: status.member_backup_list().last(),
-                    has_failed: stored.is_some_and(|stored| stored.backup_failure.is_some()),
-                    scheduled_at: stored.and_then(|stored| stored.backup_scheduled_at),
-                }
-            }
-            Self::Cache(Cache {
-                metadata, status, ..
-            }) => BackupHistory {
-                created_at: metadata.created_at.unwrap_or_default(),
-                last: status.backups.last(),
-                has_failed: status.backup_failure.is_some(),
-                scheduled_at: status.backup_scheduled_at,
-            },
         }
     }
 

@@ -8,6 +8,7 @@ use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::volume_task::VolumeAction;
+use dujiang_control_core::backup_history::retention;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::restore::archive;
 use super::task::{self, COPY_TIMEOUT_S, Outcome, Sources};
-use crate::file_backups::{BACKUPS_MAX, repository, retention};
+use crate::file_backups::{BACKUPS_MAX, repository};
 
 const NOTHING_TO_BACK_UP: &str =
     "the application has no volume or bucket to back up; for a database, run `dujiang db backup`";

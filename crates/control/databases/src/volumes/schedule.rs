@@ -5,21 +5,20 @@ use std::time::Duration;
 use dujiang_api::Object;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::operation::command::BackupVolume;
-use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec};
+use dujiang_api::storage::bucket::{BucketBacked, BucketSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
-use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
-use dujiang_control_core::deletion::awaits_final_backup;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::controller_operation;
+use dujiang_control_core::{Cluster, backup_history};
 use dujiang_database::operation::RestoreApplication;
 use dujiang_store::Txn;
 use dujiang_types::AppId;
 use jiff::Timestamp;
 
 use super::task;
-use crate::file_backups::{BackupHistory, CONCURRENT_MAX, repository};
+use crate::file_backups::{CONCURRENT_MAX, repository};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -88,21 +87,8 @@ impl<'a, K: BucketBacked> Survey<'a, K> {
 
         let mut overdue = Vec::new();
         let mut due = Vec::new();
-        for files in cache.list::<K>() {
-            // A failing final backup raises the same alert.
+        for (files, history) in backup_history::files::<K>(cache) {
             let is_deleted = files.metadata.deleted_at.is_some();
-            if files.status.phase != BucketPhase::Active
-                || is_deleted && !awaits_final_backup(&files.metadata)
-            {
-                continue;
-            }
-
-            let history = BackupHistory {
-                created_at: files.metadata.created_at.unwrap_or_default(),
-                last: files.status.backups.last(),
-                has_failed: files.status.backup_failure.is_some(),
-                scheduled_at: files.status.backup_scheduled_at,
-            };
             overdue.push((
                 vec![("application", files.id().to_owned())],
                 f64::from(history.is_overdue(schedule, now)),

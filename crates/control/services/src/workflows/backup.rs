@@ -8,6 +8,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::service::BackupService;
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::backup_history::retention;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
@@ -123,8 +124,7 @@ async fn back_up(
     let Some(mut owner) = take_backup(ctx, &params.service, operation).await? else {
         return Ok(Progress::Waiting);
     };
-    let oldest =
-        cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
+    let oldest = cluster.now() - retention(file_backups::repository(cluster)?.schedule);
     let backups = owner.backups_mut();
     state.backup = backups.last().cloned();
     state.expired = backups

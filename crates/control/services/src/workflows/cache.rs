@@ -12,6 +12,7 @@ use dujiang_api::storage::cache::{
 use dujiang_api::{Kind as _, Object};
 use dujiang_assignment::member_task::{MemberAction, MemberTask};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::backup_history::retention;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::{awaits_final_backup, final_backups, require_live};
@@ -339,8 +340,7 @@ async fn back_up(
     let Some(backup) = take_backup(cluster, &mut cache, operation).await? else {
         return Ok(Progress::Waiting);
     };
-    let oldest =
-        cluster.now() - file_backups::retention(file_backups::repository(cluster)?.schedule);
+    let oldest = cluster.now() - retention(file_backups::repository(cluster)?.schedule);
     let backups = &mut cache.status.backups;
     state.expired = backups
         .extract_if(.., |backup| backup.time < oldest)

@@ -51,6 +51,9 @@ pub struct Status {
     pub applications: BTreeMap<AppId, ApplicationView>,
     /// The status of every unit, with its health and its replicas, by unit id.
     pub units: BTreeMap<UnitId, UnitView>,
+    /// The services, members, durable caches, volumes and buckets whose backups fail or are overdue.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_faults: Vec<BackupFault>,
     /// The status of every host, such as whether its agent reports, by name.
     #[serde(default)]
     pub hosts: BTreeMap<HostId, HostView>,
@@ -167,6 +170,39 @@ pub struct BackupView {
     pub last_at: Option<Timestamp>,
     /// Whether the schedule should have produced a newer backup, or a first one, long ago.
     pub overdue: bool,
+}
+
+/// Data outside the units whose last backup has failed, or whose next backup is overdue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupFault {
+    /// What the backups protect.
+    pub data: BackedUpData,
+    /// The id of the service or the application that has the data.
+    pub id: String,
+    /// The name of that service or application within its scope.
+    pub name: String,
+    /// The environment of that service or application.
+    #[schema(value_type = String)]
+    pub scope: Scope,
+    /// Why the last backup or restore has failed. Absent if a backup is only overdue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+/// A kind of data outside the units that has scheduled backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackedUpData {
+    /// A service of the catalog.
+    Service,
+    /// An application's own members.
+    Members,
+    /// An application's durable cache.
+    Cache,
+    /// An application's volume.
+    Volume,
+    /// An application's bucket.
+    Bucket,
 }
 
 /// Status of one unit.

@@ -3,14 +3,21 @@
 use dujiang_types::Scope;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::ConditionStatus;
+use crate::application::ApplicationSpec;
+use crate::service::ServiceSpec;
 use crate::status::summary::{Problem, Subject, Summary};
 use crate::status::verdict::{Health, NextStep, Remedy};
-use crate::status::{ApplicationState, ApplicationView, Status, UnitView};
+use crate::status::{
+    ApplicationState, ApplicationView, BackedUpData, BackupFault, Status, UnitView,
+};
+use crate::storage::bucket::BucketSpec;
+use crate::storage::cache::DurableCacheSpec;
+use crate::storage::replicated_volume::ReplicatedVolumeSpec;
 use crate::unit::{
     DATA_INTACT, Durability, FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, Phase,
     UnverifiedInterval, VERSIONS_MATCH, WAVES_MATCH,
 };
+use crate::{ConditionStatus, Kind as _};
 
 /// How long the standbys of a new or restarted unit may take to join its sync set, before their absence is a problem.
 const JOIN_TIME_MAX: SignedDuration = SignedDuration::from_secs(60);
@@ -27,11 +34,12 @@ const DATA_FAULTS: [&str; 7] = [
 ];
 
 impl Status {
-    /// Removes the applications, units and operations outside the scopes that `includes` accepts, and summarizes the
-    /// rest.
+    /// Removes the applications, units, backups and operations outside the scopes that `includes` accepts, and
+    /// summarizes the rest.
     pub fn narrow(&mut self, includes: impl Fn(&Scope) -> bool) {
         self.applications.retain(|_, view| includes(&view.scope));
         self.units.retain(|_, view| includes(view.unit.scope()));
+        self.backup_faults.retain(|fault| includes(&fault.scope));
         self.operations
             .retain(|operation| includes(operation.scope()));
         self.summary = Summary::of(self);
@@ -98,6 +106,7 @@ impl Summary {
         problems
             .extend(applications.filter_map(|(id, view)| application_problem(id.as_str(), view)));
         problems.extend(units().filter_map(backup_problem));
+        problems.extend(status.backup_faults.iter().map(other_backup_problem));
         problems.extend(drained_data_centers(status));
         problems.sort_by_key(Problem::rank);
 
@@ -368,6 +377,48 @@ fn backup_problem(view: &UnitView) -> Option<Problem> {
     })
 }
 
+fn other_backup_problem(fault: &BackupFault) -> Problem {
+    let name = path(&fault.scope, &fault.name);
+    let (title, plural, runbook, command) = match fault.data {
+        BackedUpData::Service => (
+            format!("the backups of the service {name} are failing or overdue"),
+            ServiceSpec::PLURAL,
+            "ServiceBackupOverdue",
+            "dujiang service backup",
+        ),
+        BackedUpData::Members => (
+            format!("the backups of the members of {name} are failing or overdue"),
+            ApplicationSpec::PLURAL,
+            "ServiceBackupOverdue",
+            "dujiang service backup",
+        ),
+        BackedUpData::Cache => (
+            format!("the backups of the durable cache of {name} are failing or overdue"),
+            DurableCacheSpec::PLURAL,
+            "ServiceBackupOverdue",
+            "dujiang app cache backup",
+        ),
+        BackedUpData::Volume => (
+            format!("the backups of the volume of {name} are failing or overdue"),
+            ReplicatedVolumeSpec::PLURAL,
+            "VolumeBackupOverdue",
+            "dujiang app backup",
+        ),
+        BackedUpData::Bucket => (
+            format!("the backups of the bucket of {name} are failing or overdue"),
+            BucketSpec::PLURAL,
+            "BucketBackupOverdue",
+            "dujiang app backup",
+        ),
+    };
+
+    let command = format!("{command} {} --scope {}", fault.name, fault.scope);
+    let next = NextStep::runbook(runbook).with_command(command);
+    let id = format!("{plural}/{}", fault.id);
+    Problem::degraded(Subject::Backups, &id, title, next)
+        .because(fault.failure.as_deref().unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -408,6 +459,10 @@ mod tests {
         let health = |verdict: Value| ("units/unit-1/health", verdict);
         let archiving = || ("units/unit-1/backups/fault", json!("no space"));
         let no_backup = || ("units/unit-1/backups/last_at", json!(null));
+        let fault = |data: &str| {
+            let fault = json!({"data": data, "id": "orders", "name": "orders", "scope": "emei/web/production"});
+            ("backup_faults", json!([fault]))
+        };
         let drained = json!({"a": {"requested_by": "li", "at": "2026-01-05T11:00:00Z"}});
 
         #[rustfmt::skip]
@@ -423,6 +478,8 @@ mod tests {
             (vec![application("suspended")], Degraded, "Service is limited: emei/web/production/mobile is suspended, and serves nobody"),
             (vec![application("reduced")], Degraded, "Customers are served, but emei/web/production/mobile has only 2 of 3 instances ready"),
             (vec![archiving()], Degraded, "Customers are served, but the backups of unit-1 are failing or damaged"),
+            (vec![fault("service")], Degraded, "Customers are served, but the backups of the service emei/web/production/orders are failing or overdue"),
+            (vec![fault("members")], Degraded, "Customers are served, but the backups of the members of emei/web/production/orders are failing or overdue"),
             (vec![no_backup(), ("units/unit-1/backups/overdue", json!(true))], Degraded, "Customers are served, but unit-1 has no backup yet"),
             (vec![("units/unit-1/backups/has_repository", json!(false))], Degraded, "Customers are served, but unit-1 has no backup repository"),
             (vec![("units/unit-1/rpo/automatic", json!(false))], Degraded, "Customers are served, but unit-1 cannot fail over automatically"),
@@ -464,7 +521,11 @@ mod tests {
 
     #[test]
     fn a_narrowed_status_does_not_mention_other_scopes() {
-        let mut status = status(&[("applications/mobile/state", json!("unavailable"))]);
+        let fault = json!({"data": "cache", "id": "mobile", "name": "mobile", "scope": "emei/web/production"});
+        let mut status = status(&[
+            ("applications/mobile/state", json!("unavailable")),
+            ("backup_faults", json!([fault])),
+        ]);
         status.narrow(Scope::is_built_in);
 
         assert_eq!(status.summary.problems, []);

@@ -29,7 +29,8 @@ pub struct Summary {
 pub struct Problem {
     /// What the problem is about.
     pub subject: Subject,
-    /// The id of the application, unit or data center; empty for the control plane.
+    /// The id of the application, unit or data center; empty for the control plane. For the backups of other data than
+    /// a unit, `PLURAL/ID` of the resource that lists the backups.
     pub id: String,
     /// How serious the problem is. An outage that is planned, or in the zone `dev-test`, is only `degraded`.
     pub state: Health,
@@ -59,7 +60,7 @@ pub enum Subject {
     Application,
     /// The integrity or the replication of a unit's data.
     Data,
-    /// The backups and the WAL archive of a unit.
+    /// The backups and the WAL archive of a unit, or the backups of other data.
     Backups,
     /// A data center that does not report.
     DataCenter,
