@@ -104,6 +104,7 @@ export const messages = {
     },
     states: {
       unused: 'Unused',
+      unknown: 'Unknown',
       invalid: 'Invalid',
       active: 'Active',
       idle: 'Idle',

@@ -104,6 +104,7 @@ export const messages = {
     },
     states: {
       unused: '未使用',
+      unknown: '未知',
       invalid: '无效',
       active: '活动',
       idle: '空闲',

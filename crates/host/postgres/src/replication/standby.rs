@@ -175,23 +175,32 @@ impl Replica {
         ))
     }
 
-    pub(crate) async fn connect_upstream(
+    /// Logs in to `database` on another replica of the unit, as the replication role. Also returns the version of the
+    /// password that the replica has accepted.
+    pub(crate) async fn connect_replica(
         &self,
-        upstream: &Upstream,
-    ) -> Result<Session, PostgresError> {
+        replica: &Upstream,
+        database: &str,
+    ) -> Result<(Session, u32), PostgresError> {
         let as_database = || {
             Tls::new(
                 &Identity::from_file(&self.settings.database_identity)?,
-                &upstream.dc,
+                &replica.dc,
             )
         };
 
         let tls = as_database().map_err(PostgresError::Identity)?;
-        let endpoint = Endpoint::Network(&tls, upstream.address);
-        let (session, version) = self
-            .settings
-            .log_in(endpoint, ROLE_REPLICATION, "postgres")
-            .await?;
+        let endpoint = Endpoint::Network(&tls, replica.address);
+        self.settings
+            .log_in(endpoint, ROLE_REPLICATION, database)
+            .await
+    }
+
+    pub(crate) async fn connect_upstream(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<Session, PostgresError> {
+        let (session, version) = self.connect_replica(upstream, "postgres").await?;
         self.files.set_upstream_version(version);
 
         self.check_major_version(&session).await?;

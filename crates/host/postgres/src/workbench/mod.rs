@@ -3,4 +3,5 @@
 mod explain;
 pub(crate) mod fragments;
 mod reports;
+mod standby_scans;
 mod vacuum;

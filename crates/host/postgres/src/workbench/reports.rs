@@ -7,9 +7,12 @@ use std::time::Duration;
 use dujiang_database::health::{
     HealthFormat, HealthProbe, HealthTopic, HealthValue, HealthValues, ROWS_MAX,
 };
+use dujiang_types::validation::join;
 use tokio::time::sleep;
 
 use super::fragments::{RECORDED_STATEMENTS, index_bloat, is_platform_statement, redacted_query};
+use super::standby_scans::{COUNTED_S, StandbyScans};
+use crate::configuration::state::Upstream;
 use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::{PostgresError, RowError};
 use crate::replica::Replica;
@@ -32,11 +35,15 @@ const BLOCKING: &str = concat!(
 
 impl Replica {
     /// Returns this database's rows of a health report, most important first. One row more than [`ROWS_MAX`] shows that
-    /// the list is incomplete.
+    /// the list is incomplete. `standbys` are the unit's other replicas, whose queries also use indexes.
     ///
     /// # Errors
     /// If the replica is not the primary, because a standby's statistics would describe an idle database.
-    pub async fn examine(&self, probe: HealthProbe) -> Result<Vec<HealthValues>, PostgresError> {
+    pub async fn examine(
+        &self,
+        probe: HealthProbe,
+        standbys: &[Upstream],
+    ) -> Result<Vec<HealthValues>, PostgresError> {
         let session = self.new_session().await?;
         session
             .rows("configure the session", "SET statement_timeout = '5s'")
@@ -54,7 +61,7 @@ impl Replica {
             HealthTopic::Statements => statements_sql(&session, probe).await?,
             HealthTopic::Blocking => BLOCKING.to_owned(),
             HealthTopic::Bloat => bloat_sql(),
-            HealthTopic::Indexes => indexes_sql(),
+            HealthTopic::Indexes => indexes_sql(&self.standby_scans(standbys).await),
             HealthTopic::Waits | HealthTopic::Growth => {
                 return Err(PostgresError::State(
                     "only the metrics have the history for this report".to_owned(),
@@ -143,21 +150,31 @@ fn bloat_sql() -> String {
 
 /// Lists the invalid indexes that are not being built, and the application's unused indexes that enforce no constraint.
 ///
-/// Only this server's scans are known, so an index has been observed since the last of three events: the promotion, which
-/// wrote the fence; the index's creation; and a reset of the statistics. PostgreSQL eventually forgets when old
-/// transactions committed. The period is then unknown.
-fn indexes_sql() -> String {
+/// Each server counts only its own scans, so an index has been observed since the last of three events: the promotion,
+/// which wrote the fence; the index's creation; and a reset of any server's statistics. PostgreSQL eventually forgets when
+/// old transactions committed. The period is then unknown.
+fn indexes_sql(standbys: &StandbyScans) -> String {
+    let unscanned = if standbys.is_complete {
+        "unused"
+    } else {
+        "unknown"
+    };
+    let scanned = join(&standbys.indexes);
+    let standbys_observed_s = standbys
+        .observed_s
+        .map_or("NULL".to_owned(), |seconds| seconds.to_string());
+
     format!(
-        "SELECT indrelid::regclass AS table, indexrelid::regclass AS index, CASE WHEN indisvalid THEN 'unused' ELSE 'invalid' END AS state,
+        "SELECT indrelid::regclass AS table, indexrelid::regclass AS index, CASE WHEN indisvalid THEN '{unscanned}' ELSE 'invalid' END AS state,
             relpages::bigint * 8192 AS size,
             CASE WHEN coalesce(promoted_at, created_at) IS NOT NULL
-                THEN extract(epoch FROM now() - greatest(promoted_at, created_at, stats_reset)) END AS observed_for
+                THEN least(extract(epoch FROM now() - greatest(promoted_at, created_at)), ({COUNTED_S}), {standbys_observed_s}) END AS observed_for
          FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid, pg_xact_commit_timestamp(pg_index.xmin) AS created_at,
-            (SELECT max(pg_xact_commit_timestamp(xmin)) AS promoted_at FROM dujiang.fence) AS fence,
-            (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()) AS statistics
+            (SELECT max(pg_xact_commit_timestamp(xmin)) AS promoted_at FROM dujiang.fence) AS fence
          WHERE relkind = 'i' AND relnamespace IN (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA})
             AND CASE WHEN indisvalid
                 THEN NOT indisunique AND NOT indisexclusion AND pg_stat_get_numscans(indexrelid) = 0
+                    AND indexrelid <> ALL ('{{{scanned}}}'::oid[])
                     AND indrelid::regclass::text !~ '^(outbox[.]|public[.]dujiang_)'
                 ELSE indrelid NOT IN (SELECT relid FROM pg_stat_progress_create_index) END
          ORDER BY relpages DESC, indexrelid"

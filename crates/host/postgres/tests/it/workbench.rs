@@ -6,6 +6,7 @@ use dujiang_database::health::{HealthProbe, HealthTopic};
 use dujiang_postgres::{SpaceLimits, collect_metrics};
 use serde_json::{Value, json};
 
+use crate::drift::wait_until;
 use crate::support::{Node, set, temp_dir};
 
 /// Starts a primary whose table `cards` has lost nine tenths of its rows.
@@ -28,7 +29,7 @@ async fn report(node: &Node, topic: HealthTopic) -> Vec<Value> {
         topic,
         ..HealthProbe::default()
     };
-    let rows = node.replica.examine(probe).await.unwrap();
+    let rows = node.replica.examine(probe, &[]).await.unwrap();
     rows.iter().map(|row| json!(row)).collect()
 }
 
@@ -141,6 +142,50 @@ async fn locked_table_shows_its_blocker_and_fails_a_vacuum() {
         .iter()
         .find(|family| family.name() == "pg_locks_max_wait_seconds");
     assert!(longest.unwrap().series()[0].1 > 0.0);
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn index_is_unused_only_if_no_replica_scans_it() {
+    let dir = temp_dir();
+    let node = bloated_primary(dir.path()).await;
+    let client = node.connect().await.unwrap();
+    let index = "CREATE INDEX by_length ON cards (length(holder))";
+    client.batch_execute(index).await.unwrap();
+
+    let standby = Node::standby(dir.path(), "b", &node).await;
+    let reader = standby.connect_as("dujiang_readonly").await.unwrap();
+    let scan = "SET enable_seqscan = off; SELECT id FROM cards WHERE holder = 'holder 10'";
+    reader.batch_execute(scan).await.unwrap();
+    // A session publishes its counters when it ends.
+    drop(reader);
+    let admin = standby.connect_as("dujiang").await.unwrap();
+    wait_until(
+        &admin,
+        "pg_stat_get_numscans('public.by_holder'::regclass) > 0",
+    )
+    .await;
+
+    let standbys = [standby.upstream()];
+    let indexes = async || {
+        let probe = HealthProbe {
+            topic: HealthTopic::Indexes,
+            ..HealthProbe::default()
+        };
+        let rows = node.replica.examine(probe, &standbys).await.unwrap();
+        Vec::from_iter(rows.iter().map(|row| json!(row)))
+    };
+    let rows = indexes().await;
+    assert_eq!(column(&rows, "index"), ["public.by_length"]);
+    assert_eq!(column(&rows, "state"), ["unused"]);
+
+    // A standby that starts has counted nothing yet.
+    let uptime = "SELECT extract(epoch FROM now() - pg_postmaster_start_time())::float8";
+    let uptime: f64 = admin.query_one(uptime, &[]).await.unwrap().get(0);
+    assert!(rows[0]["observed_for"].as_f64().unwrap() <= uptime);
+
+    standby.replica.stop_now().await.unwrap();
+    assert_eq!(column(&indexes().await, "state"), ["unknown", "unknown"]);
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use dujiang_postgres::backup::{
     Archiver, CopyServer, Repository, delete_copy, restore, restore_masked,
 };
 use dujiang_postgres::reconciliation::ReplicaReconciler;
-use dujiang_postgres::{Import, LogicalReplication, PostgresError, exchange};
+use dujiang_postgres::{Import, LogicalReplication, PostgresError, Upstream, exchange};
 use dujiang_service::lock;
 use dujiang_service::retry::Retry;
 use dujiang_types::hooks::HooksSpec;
@@ -164,7 +164,10 @@ impl Maintenance {
                 json!(self.delete(&name).await?)
             }
             Command::ListSessions => json!(self.replica.client_sessions().await?),
-            Command::Examine(probe) => json!(Box::pin(self.replica.examine(probe)).await?),
+            Command::Examine(probe) => {
+                let standbys = self.other_replicas()?;
+                json!(Box::pin(self.replica.examine(probe, &standbys)).await?)
+            }
             Command::Explain { query_id } => json!(Box::pin(self.replica.explain(query_id)).await?),
             Command::Vacuum { table, freeze } => {
                 json!(
@@ -261,6 +264,26 @@ impl Maintenance {
         unit.ok_or_else(|| {
             PostgresError::State("the agent has no current record of the unit".to_owned())
         })
+    }
+
+    /// The unit's replicas in the other data centers.
+    fn other_replicas(&self) -> Result<Vec<Upstream>, PostgresError> {
+        let unit = self.current_unit()?;
+        let resources = self.resources.borrow();
+        let others = unit
+            .status
+            .placement
+            .keys()
+            .filter(|dc| **dc != self.replica.settings().dc);
+
+        let replicas = others.filter_map(|dc| {
+            let (_, address) = resources.replica(self.name(), dc)?;
+            Some(Upstream {
+                dc: dc.clone(),
+                address,
+            })
+        });
+        Ok(replicas.collect())
     }
 
     async fn versions(&self) -> Vec<String> {
