@@ -56,12 +56,6 @@ WHERE table_schema = DATABASE() AND table_name = CONVERT(UNHEX(%s) USING utf8mb3
 """
 
 
-class Undeclared(Refusal):
-    """The dump may be text in another encoding than it declares. The status asks the platform for the decoded text."""
-
-    status = 65
-
-
 def database_collation(connection: pymysql.Connection) -> str:
     return query(connection, "SELECT default_collation_name FROM information_schema.schemata WHERE schema_name = DATABASE()")[0][0]
 
@@ -201,10 +195,6 @@ class Loader:
             raise Refusal(f"An INSERT into table {table} is too large to check; dump with --net-buffer-length=16384")
 
 
-def explain(message: str, dump: dump_reader.Dump) -> Refusal:
-    return Undeclared(message + dump.encoding_hint()) if dump.foreign_line else Refusal(message)
-
-
 def load_dump():
     """Loads standard input, and returns the number of rows that the dump has for each table, and the database's collation."""
     dump = dump_reader.Dump(sys.stdin.buffer)
@@ -216,11 +206,11 @@ def load_dump():
             execute(connection, "COMMIT")
             loader.settle_collation()
         except Refusal as refusal:
-            raise explain(str(refusal), dump) from refusal
+            raise Refusal(f"{refusal}{dump.encoding_hint()}") from refusal
         except pymysql.MySQLError as error:
             if error.args[0] == NO_PRIMARY_KEY:
                 raise Refusal(f"The {loader.subject} has no primary key, which Galera needs; add a primary key") from error
-            raise explain(f"The import failed at {loader.subject}: {error.args[-1]}", dump) from error
+            raise Refusal(f"The import failed at {loader.subject}: {error.args[-1]}{dump.encoding_hint()}") from error
         return loader.expected, database_collation(connection)
 
 

@@ -3,7 +3,7 @@
 Everything is bytes, because a dump has binary values inside string literals. In GBK, the second byte of a character
 such as 錦 is a backslash, so text in GBK is converted to UTF-8 while it is scanned.
 
-This module guesses no encoding. If a dump is not what it declares, the platform decodes the file, and runs the import again.
+This module guesses no encoding. `dujiang service import` converts a file that was saved in another encoding before the upload.
 """
 
 import codecs
@@ -18,7 +18,7 @@ MAX_STATEMENT_BYTES = 64 << 20
 # Python's names for the character sets whose names differ. Unlike "gbk", "gb18030" converts every pair of bytes.
 CODECS = {"gbk": "gb18030", "latin1": "cp1252", "utf8mb3": "utf-8", "utf8mb4": "utf-8", "binary": "utf-8"}
 DUMP_AGAIN = "create the dump again with --hex-blob and --result-file, and do not edit the file"
-# The first line of a dump that the platform has converted to UTF-8.
+# The first line of a dump that `dujiang service import` has converted to UTF-8.
 DECODED = b"DECODED\n"
 
 

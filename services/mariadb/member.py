@@ -37,8 +37,6 @@ OWNER = "dujiang_owner"
 class Refusal(Exception):
     """A failure whose message tells the user the cause and the remedy."""
 
-    status = 1
-
 
 def log(message):
     print(message, file=sys.stderr, flush=True)
@@ -52,7 +50,7 @@ def run(main):
         is_server_error = isinstance(error, pymysql.MySQLError) and len(error.args) == 2
         message = "MariaDB reports error {}: {}".format(*error.args) if is_server_error else str(error)
         log(" ".join(message.split()))
-        sys.exit(error.status if isinstance(error, Refusal) else 1)
+        sys.exit(1)
 
 
 def read_json(path, default):

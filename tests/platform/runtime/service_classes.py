@@ -44,8 +44,7 @@ import member
 import server
 import volume
 
-# With this status, the import asks the platform to decode the file. The platform then marks the text.
-NOT_UTF_8 = 65
+# The first line of a dump that `dujiang service import` has converted to UTF-8.
 DECODED = b"DECODED\n"
 END = "-- Dump completed\n"
 MYSQL_8_DUMP = """/*!50503 SET NAMES utf8mb4 */;
@@ -132,9 +131,6 @@ class Import(unittest.TestCase):
     def test_reads_what_windows_saves(self) -> None:
         for charset in ["utf8mb4", "gbk"]:
             text = (NAMES_DUMP.format(charset=charset) + END).replace("\n", "\r\n")
-            for undeclared in [text.encode("utf-16"), codecs.BOM_UTF16_BE + text.encode("utf-16-be")]:
-                self.load(undeclared, status=NOT_UTF_8)
-
             for dump in [text.encode("gbk" if charset == "gbk" else "utf-8"), text.encode("utf-8-sig"), DECODED + text.encode()]:
                 self.load(dump)
                 self.assertEqual(self.query("SELECT name FROM 客户 ORDER BY id"), (("王錦",), ("李'冰",)))
@@ -165,12 +161,12 @@ class Import(unittest.TestCase):
     def test_names_the_line_that_contradicts_the_declared_encoding(self) -> None:
         text = NAMES_DUMP.format(charset="utf8mb4").replace("客户", "c") + END
         for dump in [text, text.replace("錦", "芳")]:
-            self.assertIn("Line 3 has binary data, or text that is not UTF-8", self.load(dump.encode("gbk"), status=NOT_UTF_8))
+            self.assertIn("Line 3 has binary data, or text that is not UTF-8", self.load(dump.encode("gbk"), status=1))
 
         table = "CREATE TABLE t (id int PRIMARY KEY) COMMENT '客户';\n"
         for statement in [table, "CREATE FUNCTION f() RETURNS text DETERMINISTIC RETURN '客户';\n"]:
             dump = "SET NAMES utf8mb4;\nSET sql_mode = '';\n" + statement + END
-            self.assertIn("Line 3 has binary data", self.load(dump.encode("gbk"), status=NOT_UTF_8))
+            self.assertIn("Line 3 has binary data", self.load(dump.encode("gbk"), status=1))
 
     def test_limits_the_size_of_a_statement(self) -> None:
         start = b"CREATE TABLE t (id int PRIMARY KEY, v longblob);\nINSERT INTO t VALUES (1,'"

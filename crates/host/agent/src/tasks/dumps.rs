@@ -18,9 +18,8 @@ use dujiang_postgres::dump::{Dump, LoadOptions};
 use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::files;
 use dujiang_service::retry::Retry;
-use dujiang_types::{UnitId, text};
+use dujiang_types::UnitId;
 use serde_json::{Value, to_value};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -79,32 +78,6 @@ impl Spool {
 
     pub(crate) fn file(&self) -> PathBuf {
         self.0.join("dump.sql")
-    }
-
-    /// Writes `heading` and the dump's text in UTF-8 to a second file, and returns its path. `None` if the dump is not text.
-    pub(crate) async fn decode(&self, heading: &str) -> io::Result<Option<PathBuf>> {
-        let path = self.0.join("decoded.sql");
-        let mut input = tokio::fs::File::open(self.file()).await?;
-        let mut output = tokio::fs::File::create(&path).await?;
-        output.write_all(heading.as_bytes()).await?;
-
-        let mut parts = text::Parts::default();
-        let mut buffer = vec![0; 1 << 20];
-        loop {
-            if DiskSpace::of(&self.0).is_ok_and(|space| space.is_below(RESERVED_BYTES)) {
-                return Err(io::Error::other(DumpError::DiskFull));
-            }
-
-            let length = input.read(&mut buffer).await?;
-            let Ok(text) = parts.decode(&buffer[..length]) else {
-                return Ok(None);
-            };
-            output.write_all(text.as_bytes()).await?;
-            if length == 0 {
-                output.flush().await?;
-                return Ok(Some(path));
-            }
-        }
     }
 
     async fn full(&self) -> TaskError {

@@ -1,13 +1,12 @@
 //! Runs the tasks that connect a member's data scripts, or a durable cache, to a restic repository, or to a user's dump.
 
 use std::io;
-use std::path::PathBuf;
 
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_client::tasks::{TaskError, TaskHandle};
-use dujiang_members::{NotUtf8, Purpose, Request, Server, Tunnel, run_script};
+use dujiang_members::{Purpose, Request, Server, Tunnel, run_script};
 use dujiang_pki::{AllowedPeers, Connector, Role};
 use dujiang_service::lock;
 use jiff::Timestamp;
@@ -16,15 +15,13 @@ use tokio::io::{AsyncRead, empty};
 use tokio::process::ChildStdin;
 use tokio::sync::oneshot;
 
-use super::dumps::{self, Spool};
+use super::dumps;
 use crate::instances::cache::backup::CacheAccess;
 use crate::shared::Shared;
 use crate::volume::Restic;
 
 /// The name of the only file in a service's restic snapshot.
 const BACKUP_FILE: &str = "backup";
-/// The line before a dump that has been converted to UTF-8, for the `import` script.
-const DECODED_LINE: &str = "DECODED\n";
 
 /// Runs a member's task, until the task is done or withdrawn.
 pub(crate) async fn run(
@@ -64,7 +61,8 @@ impl LocalMember<'_> {
                 let parent = self.shared.options.member_volumes_dir(&self.request.uid);
                 crate::encryption::prepare(&self.shared.options.data, &parent)?;
                 let spool = dumps::receive(self.shared, &parent, sha256, task).await?;
-                Box::pin(self.import(&spool)).await?
+                let dump = tokio::fs::File::open(spool.file()).await?;
+                Box::pin(self.feed(DataScript::Import, dump, async { Ok(()) })).await?
             }
         };
 
@@ -89,25 +87,6 @@ impl LocalMember<'_> {
         .await?;
         restic.file = BACKUP_FILE;
         Ok(restic)
-    }
-
-    /// Passes a dump to the `import` script as it is, because a dump can have binary values. If the script finds that the
-    /// dump is not in an encoding that the dump declares, and the whole file is text, passes the decoded text.
-    async fn import(&self, spool: &Spool) -> io::Result<String> {
-        let run = |path: PathBuf| async move {
-            let dump = tokio::fs::File::open(path).await?;
-            self.feed(DataScript::Import, dump, async { Ok(()) }).await
-        };
-
-        match Box::pin(run(spool.file())).await {
-            Err(error) if matches!(error.get_ref(), Some(inner) if inner.is::<NotUtf8>()) => {
-                match spool.decode(DECODED_LINE).await? {
-                    Some(decoded) => Box::pin(run(decoded)).await,
-                    None => Err(error),
-                }
-            }
-            result => result,
-        }
     }
 
     /// The durable cache that the task is about; `None` if the task is about a member.

@@ -1,18 +1,20 @@
 //! `dujiang service`: installs service classes, and creates and operates services.
 
 mod class;
+mod mysql_dump;
 mod settings;
 mod view;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::operation::command::RestartApplication;
 use dujiang_api::service::{
-    BackupService, ImportService, RecoverMembers, ReplaceMember, RestoreService,
+    BackupService, ImportService, RecoverMembers, ReplaceMember, RestoreService, ServiceSpec,
 };
 use dujiang_artifact::sha256_of_file;
 use dujiang_types::{AppId, DcId, Failure};
+use tempfile::NamedTempFile;
 
 pub(super) use self::view::print_backups;
 use crate::context::Context;
@@ -157,14 +159,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Status(args) => return view::status(args, context),
         Command::Backups(args) => return view::backups(args, context),
-        Command::Import { target, file } => {
-            let spec = OperationSpec::new(&ImportService {
-                service: target.name.clone(),
-                sha256: sha256_of_file(file).map_err(Failure::failed)?,
-            });
-            let path = format!("/v1/services/{}", target.name);
-            return dumps::upload(&spec, &path, file, &target.options, context);
-        }
+        Command::Import { target, file } => return import(target, file, context),
         Command::Restart(target) => {
             let application = target.name.clone();
             (
@@ -205,4 +200,28 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
 
     operations::start(&spec, &target.options, context)
+}
+
+fn import(target: &Target, file: &Path, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    let service = context.block_on(async {
+        Ok(client
+            .resources::<ServiceSpec>()
+            .get(target.name.as_str())
+            .await?)
+    })?;
+
+    // The dump of another class may have any format.
+    let mut converted = None;
+    if service.spec.class == mysql_dump::CLASS {
+        converted = mysql_dump::decode(file).map_err(Failure::file("import", file))?;
+    }
+    let dump = converted.as_ref().map_or(file, NamedTempFile::path);
+
+    let spec = OperationSpec::new(&ImportService {
+        service: target.name.clone(),
+        sha256: sha256_of_file(dump).map_err(Failure::failed)?,
+    });
+    let path = format!("/v1/services/{}", target.name);
+    dumps::upload(&spec, &path, dump, &target.options, context)
 }
