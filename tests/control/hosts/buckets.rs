@@ -321,6 +321,9 @@ async fn only_an_intact_backup_replaces_the_bucket() {
     );
     assert_eq!(storage_uid(&current()), &original.metadata.uid);
     assert!(current().status.backup_failure.is_some());
+    let summary = server.get("/v1/status").await["summary"].to_string();
+    let title = "the backups of the bucket of emei/web/dev/web are failing";
+    assert!(summary.contains(title), "{summary}");
 
     hosts.world.state().damaged_file_backups.clear();
     assert!(
@@ -397,6 +400,7 @@ async fn restore_adds_the_objects_that_were_written_after_the_backup() {
         until,
         next_backup: None,
         current_uid: Some(original),
+        restores_deleted: false,
     };
     assert_eq!(additions(until).await, Some(from_bucket));
 
@@ -418,7 +422,51 @@ async fn restore_adds_the_objects_that_were_written_after_the_backup() {
         until,
         next_backup: Some(replaced),
         current_uid: None,
+        restores_deleted: false,
     };
     assert_eq!(additions(until).await, Some(from_backup));
     assert_eq!(additions(undo_time).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn deleted_objects_return_only_on_request() {
+    let (server, hosts) = start().await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    let current = || bucket(&server.app().unguarded_snapshot());
+    let original = current();
+    let params = json!({"application": original.id()});
+    hosts.run(&server, "backup-volume", params.clone()).await;
+
+    let time = current().status.backups[0].time + std::time::Duration::from_secs(60);
+    server.advance(std::time::Duration::from_secs(120)).await;
+    hosts.world.state().deleted_objects = 3;
+
+    let refused = restore_to(&server, &hosts, Some(time)).await.status;
+    assert!(refused.state.is_unsuccessful());
+    let events = format!("{:?}", refused.events);
+    for part in ["3 in all", "--restore-deleted", "--omit-deleted"] {
+        assert!(events.contains(part), "{events}");
+    }
+    assert_eq!(storage_uid(&current()), &original.metadata.uid);
+    assert_eq!(current().status.backup_failure, None);
+
+    for (choice, expected) in [
+        ("omit_deleted_objects", false),
+        ("restore_deleted_objects", true),
+    ] {
+        hosts.world.state().executed.clear();
+        let mut params = params.clone();
+        params["time"] = json!(time);
+        params[choice] = json!(true);
+        let operation = restore_with(&server, &hosts, &params).await;
+        assert!(!operation.status.state.is_unsuccessful(), "{operation:?}");
+
+        let world = hosts.world.state();
+        let additions = world.executed.iter().find_map(|(_, work)| match work {
+            Work::Volume(task) => task.additions.as_ref(),
+            _ => None,
+        });
+        assert_eq!(additions.unwrap().restores_deleted, expected);
+    }
 }

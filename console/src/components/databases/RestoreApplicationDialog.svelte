@@ -20,6 +20,8 @@
   let keepVolume = $state(false);
   let restoreVolume = $state(false);
   let keepBucket = $state(false);
+  let restoreDeleted = $state(false);
+  let omitDeleted = $state(false);
   let keepCache = $state(false);
 
   async function submit() {
@@ -34,6 +36,8 @@
       ...(keepVolume && { keep_volume: true }),
       ...(restoreVolume && { restore_volume: true }),
       ...(keepBucket && { keep_bucket: true }),
+      ...(restoreDeleted && { restore_deleted_objects: true }),
+      ...(omitDeleted && { omit_deleted_objects: true }),
       ...(keepCache && { keep_cache: true }),
       fenced: fenced.split(/[\s,，]+/).filter(Boolean),
     });
@@ -54,7 +58,9 @@
     <label><input type="checkbox" bind:checked={restoreVolume} disabled={keepVolume} />{t().backups.restoreVolume}</label>
   {/if}
   {#if live.applications[application]?.spec.bucket}
-    <label><input type="checkbox" bind:checked={keepBucket} />{t().backups.keepBucket}</label>
+    <label><input type="checkbox" bind:checked={keepBucket} disabled={restoreDeleted || omitDeleted} />{t().backups.keepBucket}</label>
+    <label><input type="checkbox" bind:checked={restoreDeleted} disabled={keepBucket || omitDeleted} />{t().backups.restoreDeleted}</label>
+    <label><input type="checkbox" bind:checked={omitDeleted} disabled={keepBucket || restoreDeleted} />{t().backups.omitDeleted}</label>
   {/if}
   {#if live.applications[application]?.spec.cache?.durable}
     <label><input type="checkbox" bind:checked={keepCache} />{t().backups.keepCache}</label>

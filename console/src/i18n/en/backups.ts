@@ -58,6 +58,8 @@ export const messages = {
     fenced: 'Hosts confirmed to be powered off (optional, comma-separated)',
     withoutReplaced: 'The current databases are damaged; do not read them',
     keepBucket: 'Keep the bucket as it is',
+    restoreDeleted: 'Bring back the objects that were deleted since the last backup before that time',
+    omitDeleted: 'Leave out the objects that were deleted since the last backup before that time',
     keepVolume: 'Keep the volume as it is',
     restoreVolume: 'Return the volume to its last backup before that time, and discard the later changes',
     keepSchema: 'Do not apply the migrations that followed that time',

@@ -58,6 +58,8 @@ export const messages = {
     fenced: '已确认断电的主机（可选，以逗号分隔）',
     withoutReplaced: '当前数据库已损坏，不读取其内容',
     keepBucket: '保持存储桶不变',
+    restoreDeleted: '找回该时间点之前最近一次备份之后被删除的对象',
+    omitDeleted: '不找回该时间点之前最近一次备份之后被删除的对象',
     keepVolume: '保持卷不变',
     restoreVolume: '将卷恢复到该时间点之前的最近一次备份，并丢弃此后的变更',
     keepSchema: '不重新执行该时间点之后的结构迁移',

@@ -34,6 +34,9 @@ pub struct Additions {
     pub next_backup: Option<FileBackup>,
     /// The UID of the bucket's current objects; `None` if those objects come from a restore after the restored time.
     pub current_uid: Option<String>,
+    /// Whether the objects of the backup return that the next backup lacks, or else the current bucket.
+    #[serde(default)]
+    pub restores_deleted: bool,
 }
 
 /// What a [`VolumeTask`] does.
@@ -42,7 +45,8 @@ pub struct Additions {
 pub enum VolumeAction {
     /// Takes and verifies a backup. The result is a `FileBackup`, or null if the object store has lost the volume.
     BackUp,
-    /// Writes the files of this backup into an empty bucket.
+    /// Writes the files of this backup into an empty bucket. With [`Additions`], the result is the number of objects
+    /// that were deleted since the backup.
     Restore(FileBackup),
     /// Removes these backups from the repository.
     Forget(Vec<FileBackup>),

@@ -91,6 +91,13 @@ params! {
         /// Leaves the application's bucket as it is.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_bucket: bool,
+        /// Brings back the objects that were deleted since the bucket's last backup before the time. If there are such
+        /// objects, the restore needs either this parameter or `omit_deleted_objects`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub restore_deleted_objects: bool,
+        /// Leaves out the objects that were deleted since the bucket's last backup before the time.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub omit_deleted_objects: bool,
         /// Accepts that the application's durable cache keeps its current keys.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub keep_cache: bool,

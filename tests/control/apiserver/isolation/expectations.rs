@@ -91,9 +91,22 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "fenced" | "hosts" | "without" => json!(["a"]),
-        "as_owner" | "check" | "discard_current" | "keep_bucket" | "keep_cache"
-        | "keep_replicas" | "keep_schema" | "keep_volume" | "migrate" | "replace"
-        | "restore_volume" | "skip_bucket" | "skip_volume" | "without_replaced"
+        "as_owner"
+        | "check"
+        | "discard_current"
+        | "keep_bucket"
+        | "keep_cache"
+        | "keep_replicas"
+        | "keep_schema"
+        | "keep_volume"
+        | "migrate"
+        | "omit_deleted_objects"
+        | "replace"
+        | "restore_deleted_objects"
+        | "restore_volume"
+        | "skip_bucket"
+        | "skip_volume"
+        | "without_replaced"
         | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),

@@ -51,6 +51,7 @@ pub(super) fn run_volume_task(task: &VolumeTask, world: &WorldState) -> Result<V
         VolumeAction::Restore(backup) if world.damaged_file_backups.contains(&backup.id) => {
             Err("restic dump failed".into())
         }
+        VolumeAction::Restore(_) if task.additions.is_some() => Ok(json!(world.deleted_objects)),
         VolumeAction::Restore(_) | VolumeAction::Forget(_) => Ok(Value::Null),
     }
 }

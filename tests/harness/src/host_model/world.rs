@@ -102,6 +102,8 @@ pub struct WorldState {
     pub restore_refusal: Option<(PeerRole, String)>,
     /// The IDs of the backups of buckets, volumes and services that restic fails to read.
     pub damaged_file_backups: BTreeSet<String>,
+    /// The number of objects that the restore of a bucket finds deleted since the backup.
+    pub deleted_objects: u64,
     /// The health that the members in a data center report, instead of the health that follows from the running hosts.
     pub member_health: BTreeMap<DcId, MemberHealth>,
     /// The message with which the `configure` script of every member fails, if any.

@@ -289,6 +289,8 @@ impl Operator {
             keep_volume: false,
             restore_volume: false,
             keep_bucket: false,
+            restore_deleted_objects: false,
+            omit_deleted_objects: false,
             keep_cache: false,
             final_backup: None,
             fenced: vec![FORMER_HOSTS.to_owned()],

@@ -6,6 +6,10 @@
 //! A restored database refers to files that were written after their last backup. A bucket therefore also gets the
 //! objects that were written up to the restored time. The blocks of a volume have no times, so the user must choose.
 //!
+//! A deletion leaves no time either. Suppose that `a.pdf` is in the backup of 02:00, and is missing at 15:00. A restore
+//! to 14:00 cannot tell whether `a.pdf` existed then. The host counts such objects while it fills the copy. If there are
+//! any, and the request has not chosen what becomes of them, the restore fails before anything is replaced.
+//!
 //! The final backup of a purged volume or bucket is restored in the same way, and without the databases.
 
 use dujiang_api::application::ApplicationSpec;
@@ -64,6 +68,15 @@ fn files_of<'a, K: BucketBacked>(
 pub(crate) fn replaces_files(cache: &ResourceCache, params: &RestoreApplication) -> bool {
     files_of::<ReplicatedVolumeSpec>(cache, params).is_some()
         || files_of::<BucketSpec>(cache, params).is_some()
+}
+
+/// Whether the restore concerns only a volume or a bucket, because the application has no database or the request
+/// names a final backup.
+pub(crate) fn has_only_files(cache: &ResourceCache, params: &RestoreApplication) -> bool {
+    let mut units = cache.units.values();
+    let has_unit = units.any(|unit| unit.spec.application == params.application);
+
+    params.final_backup.is_some() || !has_unit && replaces_files(cache, params)
 }
 
 /// The `FinalBackup` that the request names. Fails if that backup cannot be restored into the application.
@@ -125,6 +138,11 @@ pub(crate) fn summaries(cluster: &Cluster, params: &RestoreApplication) -> ApiRe
     if params.keep_volume && params.restore_volume {
         return Err(rejected("choose either --keep-volume or --restore-volume"));
     }
+    if params.restore_deleted_objects && params.omit_deleted_objects {
+        return Err(rejected(
+            "choose either --restore-deleted-objects or --omit-deleted-objects",
+        ));
+    }
 
     let volume = summary::<ReplicatedVolumeSpec>(cluster, params)?;
     let bucket = summary::<BucketSpec>(cluster, params)?;
@@ -171,11 +189,19 @@ fn plan<K: BucketBacked>(
         None => (choose_backup(files, params)?.clone(), None),
     };
 
+    let restores_deleted = restores_deleted(&cluster.unguarded_snapshot(), params);
     let sources = Sources {
         purged_uid,
-        additions: additions(files, &backup, params)?,
+        additions: additions(files, &backup, params, restores_deleted)?,
     };
     Ok((backup, sources))
+}
+
+/// Whether the request asks for the objects that were deleted since the backup. A restore without a time and without a
+/// database has no other purpose.
+fn restores_deleted(cache: &ResourceCache, params: &RestoreApplication) -> bool {
+    let is_only_purpose = params.time.is_none() && has_only_files(cache, params);
+    params.restore_deleted_objects || is_only_purpose && !params.omit_deleted_objects
 }
 
 /// Says which time the files return to, for the approver and for the operation's log.
@@ -188,13 +214,20 @@ fn describe_result<K: BucketBacked>(
     let name = files.name();
     let backup = task::describe(backup);
 
-    match (&sources.additions, params.time) {
-        (None, _) => format!("the {} of {name} returns to {backup}", K::FIELD),
-        (Some(_), None) => format!(
+    let Some(additions) = &sources.additions else {
+        return format!("the {} of {name} returns to {backup}", K::FIELD);
+    };
+
+    match (params.time, additions.restores_deleted) {
+        (None, true) => format!(
             "the bucket of {name} keeps its current objects, and gets the missing objects from {backup}"
         ),
-        (Some(_), Some(time)) => format!(
+        (None, false) => format!("the bucket of {name} keeps exactly its current objects"),
+        (Some(time), true) => format!(
             "the bucket of {name} returns to {backup}, and keeps the writes up to {time} that the bucket or its next backup still has (objects that were deleted in between return, and writes that were replaced or deleted before the next backup are lost)"
+        ),
+        (Some(time), false) => format!(
+            "the bucket of {name} returns to {backup}, and keeps the writes up to {time} that the bucket or its next backup still has (no object that was deleted before the next backup returns, and writes that were replaced before that backup are lost)"
         ),
     }
 }
@@ -217,6 +250,7 @@ fn additions<K: BucketBacked>(
     files: &Object<K>,
     backup: &FileBackup,
     params: &RestoreApplication,
+    restores_deleted: bool,
 ) -> ApiResult<Option<Additions>> {
     if !task::is_bucket::<K>() || is_exact(backup, params) {
         return Ok(None);
@@ -240,6 +274,7 @@ fn additions<K: BucketBacked>(
         until,
         next_backup: later.next().cloned(),
         current_uid: (!is_restored_since).then(|| storage_uid(files).clone()),
+        restores_deleted,
     }))
 }
 
@@ -380,8 +415,11 @@ async fn fill<K: BucketBacked>(
 ) -> ApiResult<Progress> {
     let (backup, sources) = plan(&ctx.cluster, files, params)?;
     let result = describe_result(files, params, &backup, &sources);
+    let backup_time = backup.time;
     let action = VolumeAction::Restore(backup);
-    if let Outcome::Running = task::poll(
+    let has_choice =
+        params.omit_deleted_objects || restores_deleted(&ctx.cluster.unguarded_snapshot(), params);
+    let Outcome::Done(deleted) = task::poll_for::<K, Option<u64>>(
         &ctx.cluster,
         operation,
         files,
@@ -390,8 +428,15 @@ async fn fill<K: BucketBacked>(
         sources,
     )
     .await?
-    {
+    else {
         return Ok(Progress::Waiting);
+    };
+
+    let deleted = deleted.unwrap_or_default();
+    if deleted > 0 && !has_choice {
+        return Err(rejected(format!(
+            "the bucket's backup of {backup_time} has objects ({deleted} in all) that were deleted before or after the restored time; add --restore-deleted-objects to bring them back, --omit-deleted-objects to leave them out, or --keep-bucket to leave the bucket as it is"
+        )));
     }
 
     // After the switch, a silent host would keep the application closed.
@@ -409,6 +454,10 @@ async fn fill<K: BucketBacked>(
     }
 
     operation.status.log("restored", result, ctx.cluster.now());
+    if deleted > 0 {
+        let reason = format!("objects that were deleted since that backup: {deleted}");
+        operation.status.log("restored", reason, ctx.cluster.now());
+    }
     Ok(Progress::Done)
 }
 

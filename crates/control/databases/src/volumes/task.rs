@@ -13,6 +13,7 @@ use dujiang_control_core::operations::Lock;
 use dujiang_hosts::{tasks, work_report};
 use dujiang_types::AppId;
 use dujiang_types::versioned_secret::VersionedSecret;
+use serde::de::DeserializeOwned;
 
 use crate::file_backups::repository;
 
@@ -20,10 +21,10 @@ use crate::file_backups::repository;
 pub(super) const COPY_TIMEOUT_S: u64 = 12 * 3_600;
 
 /// The state of a volume's task.
-pub(super) enum Outcome {
+pub(super) enum Outcome<T> {
     Running,
-    /// The task has succeeded, with the backup that it has taken.
-    Done(Option<FileBackup>),
+    /// The task has succeeded, with this result.
+    Done(T),
 }
 
 /// What a restore reads besides the resource's own backup.
@@ -43,8 +44,7 @@ pub(crate) fn is_bucket<K: BucketBacked>() -> bool {
     K::KIND == BucketSpec::KIND
 }
 
-/// Starts or polls the task that applies `action` to the copy `bucket_uid` of `files`. The task never changes its
-/// host, because the first host might still be writing.
+/// Like [`poll_for`], for a task whose result is the backup that it has taken, if any.
 pub(super) async fn poll<K: BucketBacked>(
     cluster: &Cluster,
     operation: &Operation,
@@ -52,7 +52,20 @@ pub(super) async fn poll<K: BucketBacked>(
     bucket_uid: &str,
     action: VolumeAction,
     sources: Sources,
-) -> ApiResult<Outcome> {
+) -> ApiResult<Outcome<Option<FileBackup>>> {
+    poll_for(cluster, operation, files, bucket_uid, action, sources).await
+}
+
+/// Starts or polls the task that applies `action` to the copy `bucket_uid` of `files`. The task never changes its
+/// host, because the first host might still be writing.
+pub(super) async fn poll_for<K: BucketBacked, T: DeserializeOwned>(
+    cluster: &Cluster,
+    operation: &Operation,
+    files: &Object<K>,
+    bucket_uid: &str,
+    action: VolumeAction,
+    sources: Sources,
+) -> ApiResult<Outcome<T>> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
     let part = format!("{step}-{bucket_uid}");
     let store = cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;

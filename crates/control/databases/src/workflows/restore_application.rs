@@ -11,8 +11,8 @@
 //!    commits of the databases to be replaced.
 //! 3. `reconcile`, `check`, `confirm`: run the application's hooks on the copies, and check that no primary or host has
 //!    changed meanwhile.
-//! 4. `switch`, `record-switch`: activate the copies, replace the application's processes, and wait until the backup
-//!    repositories record the switch.
+//! 4. `switch`, `record-switch`: activate the copies, replace the application's processes, cancel its commands, and
+//!    wait until the backup repositories record the switch.
 //! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again once the old processes have stopped, and start a new
 //!    backup series.
 //!
@@ -50,7 +50,7 @@ use super::restore_steps::{Attempt, RestoreState, unconfirmed_gateways, undo_clo
 use super::steps::{APPROVAL_TTL, CALL_INTERVAL, COPY_TIMEOUT_S};
 use super::{barrier, locks};
 use crate::recorder;
-use crate::volumes::restore::{self as volume, VolumeStep};
+use crate::volumes::restore::{self as volume, VolumeStep, has_only_files};
 
 /// The steps that follow the reopening of the units. During these steps a second restore may start, because the first
 /// restore may be stuck on a copy that is lost.
@@ -98,18 +98,6 @@ impl RestoreStep {
                 | Self::ArchiveBucket
         )
     }
-}
-
-/// Whether the restore concerns only a volume or a bucket, because the application has no database or the request
-/// names a final backup.
-fn has_only_files(cluster: &Cluster, params: &RestoreApplication) -> bool {
-    let cache = cluster.unguarded_snapshot();
-    let has_unit = cache
-        .units
-        .values()
-        .any(|unit| unit.spec.application == params.application);
-
-    params.final_backup.is_some() || !has_unit && volume::replaces_files(&cache, params)
 }
 
 pub(super) struct RestoreApplicationWorkflow;
@@ -184,7 +172,7 @@ impl Workflow for RestoreApplicationWorkflow {
 
         let mut other_data = volume::summaries(&ctx.cluster, params)?;
         other_data.extend(restore_checks::cache_summary(ctx, params)?);
-        if has_only_files(&ctx.cluster, params) {
+        if has_only_files(&ctx.cluster.unguarded_snapshot(), params) {
             return Ok(Admission::new(other_data.join("; ")).approval(APPROVAL_TTL));
         }
 
@@ -203,7 +191,7 @@ impl Workflow for RestoreApplicationWorkflow {
     }
 
     async fn dry_run(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
-        if has_only_files(cluster, params) {
+        if has_only_files(&cluster.unguarded_snapshot(), params) {
             return Ok(Vec::new());
         }
 
@@ -338,7 +326,9 @@ impl<'a> Run<'a> {
     }
 
     async fn plan(mut self) -> ApiResult<Progress> {
-        if self.state.is_none() && has_only_files(&self.ctx.cluster, self.params) {
+        if self.state.is_none()
+            && has_only_files(&self.ctx.cluster.unguarded_snapshot(), self.params)
+        {
             return Ok(Progress::Done);
         }
         if let Some(waiting) = self.wait_for_gateways() {

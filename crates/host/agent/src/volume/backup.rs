@@ -27,7 +27,7 @@ pub(crate) async fn run_task(
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
     tokio::select! {
-        result = Box::pin(execute(options, store.as_deref(), request)) => Ok(json!(result?)),
+        result = Box::pin(execute(options, store.as_deref(), request)) => Ok(result?),
         () = task.withdrawn() => Err("the task was withdrawn".into()),
     }
 }
@@ -36,25 +36,25 @@ async fn execute(
     options: &Options,
     store: Option<&StorageAssignment>,
     task: &VolumeTask,
-) -> io::Result<Option<FileBackup>> {
+) -> io::Result<Value> {
     let assigned = store.and_then(|store| store.buckets.get(&task.bucket_uid));
     let is_bucket = assigned.is_some_and(|assigned| assigned.volume_of.is_none());
     let open_volume = || VolumeBucket::new(store, &options.host, &task.bucket_uid);
 
     match &task.action {
         VolumeAction::BackUp if is_bucket => {
-            return objects::back_up(options, task).await.map(Some);
+            return Ok(json!(objects::back_up(options, task).await?));
         }
         VolumeAction::BackUp => {
             let bucket = open_volume()?;
             if bucket.get(MARKER_FILE).await?.is_some() {
                 let backup = back_up(&bucket, task).await;
                 bucket.remove_snapshots().await?;
-                return backup.map(Some);
+                return Ok(json!(backup?));
             }
         }
         VolumeAction::Restore(backup) if is_bucket => {
-            objects::restore(options, task, backup).await?;
+            return Ok(json!(objects::restore(options, task, backup).await?));
         }
         VolumeAction::Restore(backup) => restore(&open_volume()?, task, backup).await?,
         VolumeAction::Forget(backups) => {
@@ -66,7 +66,7 @@ async fn execute(
             }
         }
     }
-    Ok(None)
+    Ok(Value::Null)
 }
 
 /// The numbers of an image's blocks, in groups that are transferred together.

@@ -10,7 +10,7 @@ use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_assignment::volume_task::VolumeTask;
 use dujiang_service::watchdog;
 use jiff::Timestamp;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 
 use super::restic::Restic;
 use crate::options::Options;
@@ -30,7 +30,7 @@ pub(super) async fn back_up(options: &Options, task: &VolumeTask) -> io::Result<
             let mut export = command(options, "export", &task.bucket_uid).spawn()?;
             let mut archive = export.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
             *total = tokio::io::copy(&mut archive, &mut input).await?;
-            finish(export).await
+            finish(export).await.map(drop)
         })
         .await?;
 
@@ -44,71 +44,70 @@ pub(super) async fn back_up(options: &Options, task: &VolumeTask) -> io::Result<
     })
 }
 
-/// Stores the objects of `backup`, and then the task's additions. Each source replaces the objects of the earlier ones.
+/// Stores the objects of `backup`, merged with the task's additions. With additions, returns the number of objects that
+/// were deleted since `backup`.
 pub(super) async fn restore(
     options: &Options,
     task: &VolumeTask,
     backup: &FileBackup,
-) -> io::Result<()> {
-    Box::pin(import_backup(options, task, backup, None)).await?;
-    let Some(additions) = &task.additions else {
-        return Ok(());
+) -> io::Result<Option<u64>> {
+    let mut import = command(options, "import", &task.bucket_uid);
+    if let Some(additions) = &task.additions {
+        let later_archives =
+            u8::from(additions.current_uid.is_some()) + u8::from(additions.next_backup.is_some());
+        import
+            .arg(format!("--until={}", additions.until))
+            .arg(format!("--later-archives={later_archives}"))
+            .args(additions.restores_deleted.then_some("--restore-deleted"));
+    }
+
+    let mut import = import.spawn()?;
+    let input = import.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let sent = Box::pin(send_archives(options, task, backup, input)).await;
+    let imported = finish(import).await;
+
+    // A failure on one side also ends the other side, so the first failure is reported.
+    let output = match sent {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => imported.and(Err(error))?,
+        sent => sent.and(imported)?,
     };
-
-    let until = Some(additions.until);
-    if let Some(next) = &additions.next_backup {
-        Box::pin(import_backup(options, task, next, until)).await?;
+    if task.additions.is_none() {
+        return Ok(None);
     }
-    if let Some(uid) = &additions.current_uid {
-        let mut export = command(options, "salvage", uid).spawn()?;
-        let mut import = start_import(options, task, until)?;
-        let mut archive = export.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let mut input = import.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let is_import_broken = tokio::io::copy(&mut archive, &mut input).await.is_err();
-        drop((archive, input));
-
-        // The failure of one process also ends the other process, so the first failure is reported.
-        let (exported, imported) = tokio::join!(finish(export), finish(import));
-        return if is_import_broken {
-            imported.and(exported)
-        } else {
-            exported.and(imported)
-        };
-    }
-    Ok(())
+    let count = String::from_utf8_lossy(&output).trim().parse();
+    count.map(Some).map_err(io::Error::other)
 }
 
-fn start_import(
-    options: &Options,
-    task: &VolumeTask,
-    until: Option<Timestamp>,
-) -> io::Result<Child> {
-    command(options, "import", &task.bucket_uid)
-        .args(until.map(|until| format!("--until={until}")))
-        .spawn()
-}
-
-async fn import_backup(
+/// Writes the archives of the task's additions and of `backup` to `input`, newest first.
+async fn send_archives(
     options: &Options,
     task: &VolumeTask,
     backup: &FileBackup,
-    until: Option<Timestamp>,
+    mut input: ChildStdin,
 ) -> io::Result<()> {
-    repository(task, backup.key_version)
-        .await?
-        .dump(&backup.id, |mut archive| async move {
-            let mut import = start_import(options, task, until)?;
-            let mut input = import.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
-            let copied = tokio::io::copy(&mut archive, &mut input).await;
-            drop(input);
+    let additions = task.additions.as_ref();
+    if let Some(uid) = additions.and_then(|additions| additions.current_uid.as_ref()) {
+        let mut export = command(options, "salvage", uid).spawn()?;
+        let mut archive = export.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        tokio::io::copy(&mut archive, &mut input).await?;
+        finish(export).await?;
+    }
 
-            // An archive ends early if the backup is damaged. With this error, `dump` reports the cause that restic gives.
-            if copied.is_ok_and(|bytes| bytes < backup.bytes) {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            finish(import).await
-        })
-        .await
+    let next = additions.and_then(|additions| additions.next_backup.as_ref());
+    for backup in next.into_iter().chain([backup]) {
+        let input = &mut input;
+        repository(task, backup.key_version)
+            .await?
+            .dump(&backup.id, |mut archive| async move {
+                // An archive ends early if the backup is damaged. With this error, `dump` reports the cause that restic gives.
+                if tokio::io::copy(&mut archive, input).await? < backup.bytes {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                Ok(())
+            })
+            .await?;
+    }
+    Ok(())
 }
 
 async fn repository(task: &VolumeTask, key_version: u32) -> io::Result<Restic> {
@@ -130,10 +129,11 @@ fn command(options: &Options, direction: &str, bucket_uid: &str) -> Command {
     command
 }
 
-async fn finish(child: Child) -> io::Result<()> {
+/// Waits for a copying process, and returns the output that nobody has taken.
+async fn finish(child: Child) -> io::Result<Vec<u8>> {
     let output = child.wait_with_output().await?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
 
     let errors = String::from_utf8_lossy(&output.stderr);

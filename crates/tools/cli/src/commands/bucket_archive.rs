@@ -1,10 +1,10 @@
 //! `dujiang bucket-archive`: entry point of the process that copies a bucket for a backup or a restore.
 
-use std::io::{self, BufWriter};
+use std::io::{self, BufWriter, Write as _};
 use std::path::PathBuf;
 
 use dujiang_commands::context::Context;
-use dujiang_s3::archive::Archive;
+use dujiang_s3::archive::{Archive, Merge};
 use dujiang_types::{Failure, HostId};
 use jiff::Timestamp;
 
@@ -24,9 +24,15 @@ pub struct Args {
     /// The UID of the bucket
     #[arg(long, value_name = "UID")]
     bucket: String,
-    /// Import only the objects that were written up to this time
+    /// Import the objects of this time from several archives, newest first, and print the number of deleted objects
     #[arg(long, value_name = "TIME")]
     until: Option<Timestamp>,
+    /// The number of archives that are later than --until
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    later_archives: u8,
+    /// Also import the objects of the oldest archive that the following archive lacks
+    #[arg(long)]
+    restore_deleted: bool,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -48,8 +54,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let result = match args.direction {
             Direction::Export => archive.export(&mut BufWriter::new(io::stdout())).await,
             Direction::Salvage => archive.salvage(&mut BufWriter::new(io::stdout())).await,
-            Direction::Import => archive.import(&mut io::stdin().lock(), args.until).await,
+            Direction::Import => import(&archive, args).await,
         };
         result.map_err(|error| Failure::because("cannot copy the objects", &error))
     })
+}
+
+async fn import(archive: &Archive, args: &Args) -> io::Result<()> {
+    let mut input = io::stdin().lock();
+    let Some(until) = args.until else {
+        return archive.import(&mut input).await;
+    };
+
+    let merge = Merge {
+        until,
+        later_archives: args.later_archives,
+        restores_deleted: args.restore_deleted,
+    };
+    let deleted = archive.merge(&mut input, merge).await?;
+    writeln!(io::stdout(), "{deleted}")
 }

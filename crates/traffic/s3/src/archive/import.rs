@@ -6,7 +6,6 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use dujiang_service::s3::signature::header_text;
 use dujiang_service::s3::xml;
-use jiff::Timestamp;
 use reqwest::Response;
 
 use super::record::{ArchiveError, BUFFER_BYTES, Record, retry};
@@ -18,16 +17,17 @@ use crate::upstream::Upstream;
 /// The most parts of a multipart upload, as in Amazon S3.
 const PARTS_MAX: u64 = 10_000;
 
+/// Stores the objects of the next archive in `input` that `is_wanted` selects.
 pub(super) async fn run(
     upstream: &Upstream,
     uid: &str,
     input: &mut dyn BufRead,
-    until: Option<Timestamp>,
+    mut is_wanted: impl FnMut(&Record) -> bool,
 ) -> Result<(), ArchiveError> {
     retry(|| upstream.create_bucket(uid)).await?;
 
     while let Some(record) = Record::read(input)? {
-        if until.is_some_and(|until| record.modified.is_none_or(|modified| modified > until)) {
+        if !is_wanted(&record) {
             // If the content is incomplete, the next record is missing.
             io::copy(&mut input.take(record.size_bytes), &mut io::sink())?;
             continue;

@@ -13,6 +13,7 @@
 
 mod export;
 mod import;
+mod merge;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -24,11 +25,11 @@ use axum::http::Method;
 use dujiang_assignment::StorageAssignment;
 use dujiang_types::HostId;
 use dujiang_types::error::chain;
-use jiff::Timestamp;
 
 use crate::gateway::read_assignment;
 use crate::request::S3Request;
 use crate::upstream::Upstream;
+pub use merge::Merge;
 use record::{ArchiveError, Record, retry};
 
 /// One bucket in the object store.
@@ -73,14 +74,18 @@ impl Archive {
         output.flush()
     }
 
-    /// Stores the objects of the archive in `input`; with `until`, only the objects that were written up to that time.
-    /// The reads block the calling thread. After a failure, the bucket has only some of the objects.
-    pub async fn import(
-        &self,
-        input: &mut dyn BufRead,
-        until: Option<Timestamp>,
-    ) -> io::Result<()> {
-        Box::pin(import::run(&self.upstream, &self.uid, input, until))
+    /// Stores the objects of the archive in `input`. The reads block the calling thread. After a failure, the bucket
+    /// has only some of the objects.
+    pub async fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        Box::pin(import::run(&self.upstream, &self.uid, input, |_| true))
+            .await
+            .map_err(|error| to_io(&error))
+    }
+
+    /// Like [`Self::import`], but combines several archives, newest first, into the objects of one time. Returns the
+    /// number of objects of the oldest archive that the following archive lacks.
+    pub async fn merge(&self, input: &mut dyn BufRead, merge: Merge) -> io::Result<u64> {
+        Box::pin(merge::run(&self.upstream, &self.uid, input, merge))
             .await
             .map_err(|error| to_io(&error))
     }

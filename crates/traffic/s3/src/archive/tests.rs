@@ -114,27 +114,44 @@ async fn restores_content_and_metadata_and_refuses_a_damaged_archive() {
 
     let mut archive = Vec::new();
     open("old").export(&mut archive).await.unwrap();
-    open("new").import(&mut &archive[..], None).await.unwrap();
+    open("new").import(&mut &archive[..]).await.unwrap();
     assert_eq!(lock(&objects)["/dujiang-new/a/photo"], photo);
 
     let escaping = b"{\"key\":\"../dujiang-other/x\",\"size_bytes\":0,\"headers\":[]}\nnull\n";
     let without_end = &archive[..archive.len() - 5];
     let within_content = &archive[..archive.len() - 7];
     for mut damaged in [&escaping[..], without_end, within_content] {
-        let error = open("new").import(&mut damaged, None).await.unwrap_err();
+        let error = open("new").import(&mut damaged).await.unwrap_err();
         assert_eq!(error.to_string(), "the archive is damaged");
     }
     assert_eq!(lock(&objects).len(), 3);
 }
 
+/// An archive of objects, each with its key, the time of its write on 5 January, and its content.
+fn archive_of(objects: &[(&str, &str, &str)]) -> Vec<u8> {
+    let mut archive = Vec::new();
+    for (key, time, content) in objects {
+        let record = Record {
+            key: (*key).to_owned(),
+            size_bytes: content.len() as u64,
+            modified: Some(format!("2027-01-05T{time}Z").parse().unwrap()),
+            headers: Vec::new(),
+        };
+        Record::write(Some(&record), &mut archive).unwrap();
+        archive.extend_from_slice(content.as_bytes());
+    }
+    Record::write(None, &mut archive).unwrap();
+    archive
+}
+
 #[tokio::test]
-async fn adds_only_the_objects_that_were_written_before_a_time() {
+async fn merge_returns_to_a_time_and_counts_the_deleted_objects() {
     let objects = Objects::default();
     for (path, time, content) in [
-        ("/dujiang-new/overwritten", "02:00:00", "backed up"),
         ("/dujiang-old/overwritten", "10:00:01", "too late"),
         ("/dujiang-old/receipt", "10:00:00", "in time"),
         ("/dujiang-old/later", "11:00:00", "too late"),
+        ("/dujiang-old/reused", "13:00:00", "too late"),
     ] {
         let mut headers = HeaderMap::new();
         let date = format!("Tue, 05 Jan 2027 {time} GMT");
@@ -144,13 +161,40 @@ async fn adds_only_the_objects_that_were_written_before_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let open = start(dir.path(), &objects).await;
 
-    let mut archive = Vec::new();
-    open("old").export(&mut archive).await.unwrap();
-    let until = "2027-01-05T18:00:00.5+08:00".parse().ok();
-    open("new").import(&mut &archive[..], until).await.unwrap();
+    let mut current = Vec::new();
+    open("old").export(&mut current).await.unwrap();
+    let next = archive_of(&[
+        ("deleted-later", "01:00:00", "kept"),
+        ("overwritten", "10:00:01", "too late"),
+        ("receipt", "10:00:00", "in time"),
+    ]);
+    let backup = archive_of(&[
+        ("deleted", "01:00:00", "erased"),
+        ("deleted-later", "01:00:00", "kept"),
+        ("overwritten", "01:00:00", "backed up"),
+        ("receipt", "01:00:00", "draft"),
+        ("reused", "01:00:00", "erased"),
+    ]);
+    let stream = [current, next, backup].concat();
 
-    let objects = lock(&objects);
-    assert_eq!(objects["/dujiang-new/overwritten"].1, "backed up");
-    assert_eq!(objects["/dujiang-new/receipt"].1, "in time");
-    assert!(!objects.contains_key("/dujiang-new/later"));
+    let certain = "deleted-later=kept overwritten=backed up receipt=in time";
+    let all = format!("deleted=erased {certain} reused=erased");
+    for (restores_deleted, expected) in [(false, certain), (true, all.as_str())] {
+        lock(&objects).clear();
+        let merge = Merge {
+            until: "2027-01-05T18:00:00.5+08:00".parse().unwrap(),
+            later_archives: 2,
+            restores_deleted,
+        };
+        assert_eq!(open("new").merge(&mut &stream[..], merge).await.unwrap(), 2);
+
+        let restored: Vec<String> = lock(&objects)
+            .iter()
+            .map(|(path, (_, content))| {
+                let key = path.trim_start_matches("/dujiang-new/");
+                format!("{key}={}", String::from_utf8_lossy(content))
+            })
+            .collect();
+        assert_eq!(restored.join(" "), expected);
+    }
 }

@@ -16,7 +16,10 @@ use crate::scopes;
 /// kept as the copy `replaced-EPOCH`.
 ///
 /// A bucket returns to its last backup before the given time, and keeps the later objects that were written before that
-/// time. A volume can return only to the time of a backup, so any other time needs --restore-volume or --keep-volume.
+/// time. If objects of that backup were deleted since, the restore counts them, and fails before the application is
+/// closed, unless it has --restore-deleted-objects or --omit-deleted-objects.
+///
+/// A volume can return only to the time of a backup, so any other time needs --restore-volume or --keep-volume.
 /// Replaced files are kept as a new backup. A durable cache is not restored, so it needs --keep-cache.
 ///
 /// If a schema migration followed the time of --to, the restore needs --keep-schema or --migrate. Without either, it
@@ -63,6 +66,12 @@ pub(super) struct RestoreArgs {
     /// Leave the bucket as it is
     #[arg(long)]
     keep_bucket: bool,
+    /// Bring back the objects that were deleted since the bucket's last backup before the time of --to
+    #[arg(long, conflicts_with = "keep_bucket")]
+    restore_deleted_objects: bool,
+    /// Leave out the objects that were deleted since the bucket's last backup before the time of --to
+    #[arg(long, conflicts_with_all = ["keep_bucket", "restore_deleted_objects", "backup"])]
+    omit_deleted_objects: bool,
     /// Accept that the durable cache keeps its current keys; `dujiang app cache restore` returns it to a backup
     #[arg(long)]
     keep_cache: bool,
@@ -97,6 +106,8 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         keep_volume: args.keep_volume,
         restore_volume: args.restore_volume,
         keep_bucket: args.keep_bucket,
+        restore_deleted_objects: args.restore_deleted_objects,
+        omit_deleted_objects: args.omit_deleted_objects,
         keep_cache: args.keep_cache,
         final_backup: args.backup.clone(),
         fenced: args.fenced.clone(),
