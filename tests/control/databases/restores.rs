@@ -9,6 +9,8 @@ use dujiang_api::host::etcd_member::{MemberReport, Resumption};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{UnitSpec, UnitStatus};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver};
+use dujiang_assignment::TaskState;
+use dujiang_control_core::cache::{ResourceCache, transaction};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::PeerRole;
@@ -18,6 +20,7 @@ use dujiang_harness::fleet::{Fleet, UNIT, dc};
 use dujiang_harness::host_model::VERSIONS;
 use dujiang_harness::server::{DEADLINE, TestServer, application, unit};
 use dujiang_harness::tenants::make_cloud;
+use dujiang_hosts::work_report;
 use dujiang_types::Scope;
 use dujiang_unit::controller::mismatch;
 use dujiang_workflow::{Driver as _, Progress, advance};
@@ -286,7 +289,7 @@ async fn durable_cache_stays_ahead_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
-async fn old_instances_never_meet_the_restored_database() {
+async fn old_instances_and_commands_never_meet_the_restored_database() {
     let server = TestServer::paused().await;
     let hosts = Box::pin(start_backed_up(&server, &web("web.localhost"))).await;
 
@@ -294,6 +297,26 @@ async fn old_instances_never_meet_the_restored_database() {
     let mut applications = before.list::<ApplicationSpec>();
     let application = applications.find(|found| found.name() == "web").unwrap();
     let (id, old) = (application.id(), &application.status);
+
+    // The fake host runs this command until its task is withdrawn.
+    let command = json!({"application": "web", "command": ["sh", "fake-stalled-load"]});
+    let response = start_for_tenant(&server, "exec", command).await;
+    let exec: Operation = response.json().await.unwrap();
+    let is_command_running = || {
+        let cluster = server.app();
+        let cache = cluster.unguarded_snapshot();
+        let mut reports = cache
+            .hosts
+            .keys()
+            .filter_map(|host| work_report(cluster, host));
+        reports.any(|report| {
+            let mut states = report.tasks.values();
+            states.any(|state| matches!(&**state, TaskState::Running(output) if !output.is_null()))
+        })
+    };
+    hosts
+        .until(&server, "running", &|_| is_command_running())
+        .await;
 
     let request = start_for_tenant(
         &server,
@@ -310,6 +333,11 @@ async fn old_instances_never_meet_the_restored_database() {
         .await;
 
     let cache = server.app().unguarded_snapshot();
+    let exec = &cache.get::<OperationSpec>(exec.id()).unwrap().status;
+    let cancelled_by = exec.cancelled_by.as_deref().unwrap_or_default();
+    assert!(cancelled_by.starts_with("restore-application"), "{exec:?}");
+    assert!(!is_command_running());
+
     let new = &cache.get::<ApplicationSpec>(id).unwrap().status;
     assert_eq!(new.data_centers.len(), 2);
     for (dc, sets) in &new.data_centers {
@@ -323,6 +351,53 @@ async fn old_instances_never_meet_the_restored_database() {
     for (name, report) in agents.flat_map(|agent| &agent.report.instances) {
         let is_old = name.starts_with(id) && old.template(report.revision).is_some();
         assert!(!is_old, "{name}: {report:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn restart_ends_before_the_instances_are_replaced() {
+    let server = TestServer::paused().await;
+    // The new instances never become ready, so the restart stays midway.
+    let mut document = web("web.localhost");
+    document["spec"]["command"] = json!("crash");
+    let hosts = Box::pin(start_backed_up(&server, &document)).await;
+
+    let id = dujiang_harness::tenants::id("emei/web/dev/web");
+    let restart = || async {
+        let mut application = server.app().require::<ApplicationSpec>(&id).await?;
+        application.status.retired_revision = application.status.last_revision;
+        application.status.conditions.clear();
+        server.app().save(application).await
+    };
+    transaction(restart).await.unwrap();
+
+    let status_in = |cache: &ResourceCache| {
+        let application = cache.get::<ApplicationSpec>(&id).unwrap();
+        application.status.clone()
+    };
+    let is_midway = |cache: &ResourceCache| {
+        let data_centers = status_in(cache).data_centers;
+        data_centers.values().any(|sets| sets.idle.is_some())
+    };
+    hosts.until(&server, "midway", &is_midway).await;
+    let old = status_in(&server.app().unguarded_snapshot());
+
+    let params = json!({"application": "web"});
+    let request = start_for_tenant(&server, "restore-application", params);
+    approve_as_another(&server, request.await).await;
+    hosts
+        .until(&server, "reopened", &|cache| {
+            let status = &cache.get::<UnitSpec>(&id).unwrap().status;
+            status.activation.is_some() && status.closed.is_none()
+        })
+        .await;
+
+    // Two sets would have swapped their numbers, and each host would have kept both processes.
+    let new = status_in(&server.app().unguarded_snapshot());
+    for (dc, sets) in &new.data_centers {
+        assert_ne!(sets.serving.first, old.instances_in(dc).serving.first);
+        assert!(sets.serving.revision > old.last_revision && sets.idle.is_none());
     }
 }
 

@@ -22,6 +22,7 @@ use dujiang_types::version::Feature;
 use dujiang_types::{AppId, Epoch, ObjectMeta, UnitId};
 use jiff::SignedDuration;
 
+use crate::instances::has_instances;
 use crate::volumes::task::is_bucket;
 
 /// The label that ties a final backup or password rotation to one deletion of a resource. A resource can be
@@ -91,21 +92,6 @@ impl Controller for FinalBackups {
 
         Ok(Action::Done)
     }
-}
-
-/// Whether a host still reports an instance of the application with this id. Hosts report the application's cache among
-/// its instances, but the cache does not count.
-pub fn has_instances(cluster: &Cluster, application: &str) -> bool {
-    let fresh_ms = cluster.timing().fresh_ms;
-    let observed = cluster.observed();
-
-    observed
-        .agents
-        .values()
-        .filter(|agent| cluster.age_ms(agent.at) <= fresh_ms)
-        .flat_map(|agent| agent.report.instances.keys())
-        .filter_map(|instance| instance.rsplit_once('-'))
-        .any(|(owner, suffix)| owner == application && suffix != "cache")
 }
 
 /// Without a repository, a deleted resource stays until an administrator applies one, or an operator gives up the backup.

@@ -20,6 +20,7 @@ mod handlers;
 mod health;
 mod import_adoption;
 mod import_source;
+pub mod instances;
 mod keys;
 mod lineage;
 mod lineage_objects;

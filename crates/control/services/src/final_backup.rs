@@ -7,7 +7,8 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::service::{BackupService, Service};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_databases::final_backup::{ensure, has_instances, has_repository};
+use dujiang_databases::final_backup::{ensure, has_repository};
+use dujiang_databases::instances::has_instances;
 use dujiang_types::version::Feature;
 use dujiang_types::{AppId, ObjectMeta};
 

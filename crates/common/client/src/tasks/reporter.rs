@@ -1,5 +1,6 @@
 //! Keeps one control server's copy of the host's work report current.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub struct WorkReporter {
     path: String,
     executor: Arc<dyn Executor>,
     states: watch::Receiver<States>,
+    commands: watch::Receiver<BTreeSet<String>>,
     last: WorkReport,
 }
 
@@ -43,6 +45,7 @@ impl WorkReporter {
             path: format!("/v1/agents/{host}/assignment/report"),
             executor: Arc::clone(&runner.executor),
             states: runner.states.subscribe(),
+            commands: runner.commands.subscribe(),
             last: WorkReport {
                 session: session.to_owned(),
                 ..WorkReport::default()
@@ -75,7 +78,12 @@ impl WorkReporter {
     fn update(&mut self) -> bool {
         // Read the tasks before the databases, so that the reported databases show the effect of every task reported as
         // finished.
-        let tasks = self.states.borrow_and_update().clone();
+        let mut tasks = self.states.borrow_and_update().clone();
+        // A restore waits until a withdrawn command has stopped.
+        for id in self.commands.borrow().iter() {
+            let stopping = || Arc::new(TaskState::Running(Value::Null));
+            tasks.entry(id.clone()).or_insert_with(stopping);
+        }
         let databases = self.executor.databases();
         let storage = self.executor.storage();
         let addresses = self.executor.addresses();

@@ -107,6 +107,8 @@ impl TaskHandle {
 pub struct TaskRunner {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) states: watch::Sender<States>,
+    /// The IDs of the commands that have not ended, including the withdrawn commands that are still stopping.
+    pub(crate) commands: watch::Sender<BTreeSet<String>>,
     dir: PathBuf,
     running: JoinSet<()>,
     /// True until the first assignment is applied. Until then, the directory may hold the outcome files of tasks that
@@ -121,6 +123,7 @@ impl TaskRunner {
         Self {
             executor,
             states: watch::Sender::default(),
+            commands: watch::Sender::default(),
             dir,
             running: JoinSet::new(),
             has_leftovers: true,
@@ -154,12 +157,17 @@ impl TaskRunner {
                 id: id.clone(),
                 states: self.states.clone(),
             };
-            self.running.spawn(run(
-                Arc::clone(&self.executor),
-                Arc::clone(work),
-                task,
-                self.dir.join(id),
-            ));
+            let executor = Arc::clone(&self.executor);
+            let execution = run(executor, Arc::clone(work), task, self.dir.join(id));
+
+            let (commands, id) = (self.commands.clone(), id.clone());
+            if matches!(**work, Work::Command(_)) {
+                commands.send_if_modified(|ids| ids.insert(id.clone()));
+            }
+            self.running.spawn(async move {
+                execution.await;
+                commands.send_if_modified(|ids| ids.remove(&id));
+            });
         }
     }
 
@@ -309,6 +317,33 @@ mod tests {
             .await
             .unwrap();
         TaskState::clone(&states["task"])
+    }
+
+    #[tokio::test]
+    async fn lists_a_withdrawn_command_until_it_has_stopped() {
+        let request = serde_json::json!({"application": "shop", "application_uid": "1",
+            "template": {}, "timeout_s": 1, "is_logged": false});
+        let work = Work::Command(serde_json::from_value(request).unwrap());
+        let tasks = [("task".to_owned(), Arc::new(work))].into();
+
+        for keeps_running in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let counter = Arc::new(Counter {
+                hangs_once: keeps_running,
+                ..Counter::default()
+            });
+            let mut executions = counter.executions.subscribe();
+            let mut runner = TaskRunner::new(counter, dir.path().to_owned());
+            runner.apply(&tasks).await;
+            executions.changed().await.unwrap();
+
+            runner.apply(&Section::new()).await;
+            if !keeps_running {
+                runner.running.join_next().await;
+            }
+            assert!(runner.states.borrow().is_empty());
+            assert_eq!(runner.commands.borrow().contains("task"), keeps_running);
+        }
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ use jiff::SignedDuration;
 use super::attempt::{Attempt, Job, decode};
 use super::state::{BATCH, RestoreState};
 use crate::lineage;
-use crate::workflows::steps::{CALL_INTERVAL, on_primary};
+use crate::workflows::steps::on_primary;
 
 /// The longest time after the closure for which a restore waits for requests in flight. No delivery of a message lasts
 /// this long, so any remaining request is a client's stream.
@@ -82,9 +82,8 @@ impl Attempt<'_> {
 
     /// Reopens all closed units of the restore, including units that an earlier, failed restore left closed.
     pub(crate) fn reopen(&mut self) -> ApiResult<Progress> {
-        if let Some(host) = self.host_with_old_program() {
-            self.ctx.retry_after = Some(CALL_INTERVAL);
-            return Ok(self.wait(format!("waiting for {host} to stop the old instances")));
+        if let Some(waiting) = self.await_old_instances().or_else(|| self.await_commands()) {
+            return Ok(waiting);
         }
 
         let all = lineage::units(

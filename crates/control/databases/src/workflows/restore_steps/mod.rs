@@ -4,6 +4,7 @@
 
 mod attempt;
 mod closing;
+mod commands;
 mod copies;
 mod fencing;
 mod integrity;

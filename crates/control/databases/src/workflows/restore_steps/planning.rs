@@ -187,6 +187,7 @@ impl Request {
             closed_at: None,
             switched_at: None,
             has_passed: false,
+            cancelled_commands: Vec::new(),
         };
 
         let target = restore.target();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
@@ -53,6 +54,21 @@ pub(crate) struct RestoreState {
     /// Whether a test restore has passed all checks on its copies. The test's last step then verifies the repositories.
     #[serde(default)]
     pub(crate) has_passed: bool,
+    /// The commands that the switch has cancelled. The units reopen once these commands have stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cancelled_commands: Vec<CancelledCommand>,
+}
+
+/// A one-off command of the application that ran at the switch.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CancelledCommand {
+    pub(crate) host: HostId,
+    /// The id of the command's task.
+    pub(crate) task: String,
+    /// The time that the command has to stop.
+    pub(crate) grace: Duration,
+    /// Whether the host reports the task until the command's process has ended.
+    pub(crate) is_reported: bool,
 }
 
 /// The plan and the progress of one unit in a restore.

@@ -83,7 +83,12 @@ impl Attempt<'_> {
             }
         }
 
+        // The processes are replaced in the transaction of the last batch.
         let is_last = pending.len() <= BATCH;
+        if is_last && matches!(self.replace_programs()?, Progress::Waiting) {
+            return Ok(Progress::Waiting);
+        }
+
         for (id, unit) in pending.into_iter().take(BATCH) {
             self.switch_unit(&id, unit)?;
         }
@@ -92,7 +97,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         }
 
-        self.replace_programs()?;
+        self.cancel_commands()?;
         Ok(Progress::Done)
     }
 
