@@ -1,6 +1,7 @@
 //! Builds the containers of a Pod.
 
 use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::application::paths::{Location, Paths};
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT};
@@ -61,6 +62,7 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
         mounts.extend(["settings", "files"].map(mount));
     }
 
+    mounts.extend(scratch_mounts(template));
     command.extend_from_slice(&invocation.args);
 
     let variable = |name: &String| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": variable_key(name)}}});
@@ -101,6 +103,14 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
     }
 
     container
+}
+
+/// Mounts a part of the volume `tmp` on each scratch directory. Admission allows a Pod no other path.
+fn scratch_mounts(template: &InstanceTemplate) -> impl Iterator<Item = Value> {
+    let declared = template.paths.iter().flat_map(Paths::keys);
+    declared.flat_map(|text| Location::parse(text)).zip(0..).map(|(location, index): (_, u32)| {
+        json!({"name": "tmp", "mountPath": location.path, "subPath": format!(".paths/{index}")})
+    })
 }
 
 /// Builds the sidecar's container from `image`.

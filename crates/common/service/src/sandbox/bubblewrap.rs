@@ -16,40 +16,93 @@ const ENV_PATHS: &str = "DUJIANG_SANDBOX_PATHS";
 /// The capabilities needed to enter the working directory and to switch to the program's user. That switch clears them.
 const CAPABILITIES: [&str; 4] = ["CAP_SETUID", "CAP_SETGID", "CAP_CHOWN", "CAP_DAC_OVERRIDE"];
 
+/// The [`host_files`] that exist on this host.
+#[derive(Debug, Default)]
+pub(super) struct HostFiles {
+    pub(super) links: Vec<Link>,
+    pub(super) mounts: Vec<Mount>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) path: PathBuf,
+    pub(super) target: PathBuf,
+}
+
+impl HostFiles {
+    pub(super) fn current() -> Self {
+        let mut all = Self::default();
+        for path in host_files::paths() {
+            // A link stays a link where that works, because Java takes the name of the time zone from `/etc/localtime`.
+            if let Ok(target) = fs::read_link(&path)
+                && host_files::resolves(&path)
+            {
+                all.links.push(Link { path, target });
+            } else if path.exists() {
+                all.mounts.push(Mount::read_only(path));
+            }
+        }
+        all
+    }
+}
+
+/// A prepared directory that becomes a command's root, and already has the links of `host_files`.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) dir: &'a Path,
+    /// Whether the directory refuses writes by itself, and so must stay writable for the kernel.
+    pub(super) is_writable: bool,
+    pub(super) host_files: &'a HostFiles,
+}
+
 /// Adds to a bubblewrap command the options that every sandbox has: its own namespaces, few capabilities, and a
-/// read-only view of the [`host_files`]. Then adds the `mounts`. The `hidden` directories are empty wherever they would
-/// be visible. The caller adds the program.
-pub(super) fn add_options(command: &mut Command, mounts: &[Mount], hidden: &[PathBuf]) {
+/// read-only view of the [`host_files`] in `root` or in an empty directory. Then adds the `mounts`. The spec's hidden
+/// directories are empty wherever they would be visible. The caller adds the program.
+pub(super) fn add_options(
+    command: &mut Command,
+    spec: &Spec,
+    root: Option<View<'_>>,
+    mounts: &[Mount],
+) {
+    let machine = spec.machine.as_ref();
     command.args([
         "--unshare-pid",
         "--unshare-ipc",
         "--unshare-cgroup",
         "--unshare-uts",
         "--hostname",
-        "localhost",
+        machine.map_or("localhost", |machine| &machine.name),
     ]);
     command.args(["--die-with-parent", "--new-session", "--cap-drop", "ALL"]);
     for capability in CAPABILITIES {
         command.args(["--cap-add", capability]);
     }
 
-    let hidden: Vec<PathBuf> = hidden.iter().flat_map(fs::canonicalize).collect();
-    for path in host_files::paths() {
-        // A link stays a link where that works, because Java takes the name of the time zone from `/etc/localtime`.
-        if let Ok(target) = fs::read_link(&path)
-            && host_files::resolves(&path)
-        {
-            command.arg("--dir").arg(files::parent(&path));
-            command.arg("--symlink").arg(target).arg(path);
-        } else if path.exists() {
-            add_mount(command, &Mount::read_only(path), &hidden);
+    let current;
+    let host_files = if let Some(root) = root {
+        command.arg("--bind").arg(root.dir).arg("/");
+        root.host_files
+    } else {
+        current = HostFiles::current();
+        for link in &current.links {
+            command.arg("--dir").arg(files::parent(&link.path));
+            command.arg("--symlink").arg(&link.target).arg(&link.path);
         }
+        &current
+    };
+
+    let hidden: Vec<PathBuf> = spec.hidden.iter().flat_map(fs::canonicalize).collect();
+    for mount in &host_files.mounts {
+        add_mount(command, mount, &hidden);
     }
 
     command.args(["--proc", "/proc", "--dev", "/dev"]);
     command.args(["--perms", "1777", "--tmpfs", "/dev/shm"]);
     for mount in mounts {
         add_mount(command, mount, &hidden);
+    }
+    if root.is_some_and(|root| !root.is_writable) {
+        command.args(["--remount-ro", "/"]);
     }
 }
 
@@ -77,7 +130,7 @@ fn add_mount(command: &mut Command, mount: &Mount, hidden: &[PathBuf]) {
 /// Fails unless bubblewrap works here. A container may allow namespaces, and yet forbid mounting `/proc`.
 pub(super) fn probe() -> io::Result<()> {
     let mut command = Command::new(PROGRAM);
-    add_options(&mut command, &[], &[]);
+    add_options(&mut command, &Spec::default(), None, &[]);
 
     let output = command
         .env_clear()
@@ -96,12 +149,19 @@ pub(super) fn probe() -> io::Result<()> {
 /// Writes the sandbox's own files of `/etc`, and returns the mounts that every sandbox has.
 pub(super) fn standard_mounts(spec: &Spec, tmp: &Path) -> io::Result<Vec<Mount>> {
     let uid = spec.uid;
-    let users = format!("root:x:0:0::/root:/bin/sh\napp:x:{uid}:{uid}::/tmp:/bin/sh\n");
+    let read_only = spec.read_only.as_ref();
+    let home = read_only
+        .map_or(Path::new("/tmp"), |root| &root.home)
+        .display();
+    let users = format!("root:x:0:0::/root:/bin/sh\napp:x:{uid}:{uid}::{home}:/bin/sh\n");
     let groups = format!("root:x:0:\napp:x:{uid}:\n");
     // Only TCP leaves the namespace.
     let resolver =
         fs::read_to_string("/etc/resolv.conf").unwrap_or_default() + "\noptions use-vc\n";
     let mut hosts = "127.0.0.1 localhost\n".to_owned();
+    if let Some(machine) = &spec.machine {
+        let _ = writeln!(hosts, "{} {}", machine.address, machine.name);
+    }
     for (name, address) in &spec.hosts {
         let _ = writeln!(hosts, "{address} {name}");
     }

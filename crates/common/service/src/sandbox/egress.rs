@@ -69,7 +69,7 @@ impl Egress {
     /// Replaces the outside addresses to which the sandboxed program may connect, and resets open connections that the
     /// new rules no longer allow.
     pub(super) fn allow(&self, rules: Rules) -> io::Result<()> {
-        let script = ruleset(&rules);
+        let script = ruleset(&rules, self.network.own_address());
         // The relay decides, so a revocation takes effect even if nftables fails.
         self.rules.send_replace(rules);
         self.network.configure("nft", "-f", &script)
@@ -80,7 +80,7 @@ impl Egress {
 ///
 /// The script always has a rule that translates the relay's own port. Without any translation rule, the kernel would
 /// stop translating open connections, and the program would not see their resets.
-fn ruleset(rules: &Rules) -> String {
+fn ruleset(rules: &Rules, own_address: Option<Ipv4Addr>) -> String {
     let mut script = format!(
         "add table ip sandbox\n\
          add chain ip sandbox output {{ type nat hook output priority -100; }}\n\
@@ -89,6 +89,12 @@ fn ruleset(rules: &Rules) -> String {
          add rule ip sandbox output ip daddr 127.0.0.1 tcp dport {RELAY_PORT}-{LAST_RESERVED_PORT} return\n"
     );
 
+    if let Some(address) = own_address {
+        let _ = writeln!(
+            script,
+            "add rule ip sandbox output ip daddr {address} return"
+        );
+    }
     for EgressRule { network, port } in rules {
         let ports = port.map_or_else(|| "1-65535".to_owned(), |port| port.to_string());
         let _ = writeln!(

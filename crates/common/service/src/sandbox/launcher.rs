@@ -3,7 +3,7 @@
 //! The command is a chain of tools, each of which executes the next:
 //!
 //! ```text
-//! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network, volume) → bwrap (other namespaces, mounts, seccomp)
+//! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network, file systems) → bwrap (other namespaces, mounts, seccomp)
 //!   → setpriv (user) → env (environment) → prlimit → the program
 //! ```
 
@@ -27,10 +27,13 @@ use super::cgroup::{Cgroup, TASKS_MAX};
 use super::disk::{self, DiskMonitor, Eviction};
 use super::egress::Egress;
 use super::fuse::Fuse;
+use super::mount_namespace::MountNamespace;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
+use super::refusals::Refusals;
+use super::root::Root;
 use super::seccomp;
-use super::spec::{Limits, Mount, NetworkMode, Spec};
+use super::spec::{APP_DIR, Limits, Mount, NetworkMode, Spec};
 use super::volume::Volume;
 use crate::process::OutputRelay;
 use crate::{files, proc};
@@ -91,7 +94,7 @@ impl Support {
             };
         }
 
-        let namespaces = Network::create()
+        let namespaces = Network::create(None)
             .and_then(|network| Egress::start(&network)?.allow(BTreeSet::new()))
             .and_then(|()| bubblewrap::probe())
             .and_then(|()| seccomp::filters());
@@ -130,6 +133,9 @@ pub struct Sandbox {
     support: Support,
     /// The mounts that the program sees. Empty if the host provides no namespaces.
     mounts: Vec<Mount>,
+    /// The namespace with the volume and the root. `None` if the sandbox needs neither, or the host provides no namespaces.
+    namespace: Option<MountNamespace>,
+    root: Option<Root>,
     network: Network,
     egress: Option<Arc<Egress>>,
     cgroup: Option<Arc<Cgroup>>,
@@ -148,17 +154,16 @@ struct DiskLimit {
 }
 
 impl DiskLimit {
-    fn create(spec: &Spec, mib: u32, support: &Support) -> io::Result<Self> {
+    fn create(spec: &Spec, mib: u32, namespace: Option<&MountNamespace>) -> io::Result<Self> {
         let mut bytes = u64::from(mib) << 20;
         // A program could fill the rest of an almost full disk before its first measurement. A kept volume keeps its size.
         if spec.kept.is_none() {
             bytes = disk::current_limit(&spec.dir, bytes)?;
         }
 
-        let volume = if support.has_namespaces {
-            Volume::create(spec, bytes).map(Arc::new)
-        } else {
-            Err(io::ErrorKind::Unsupported.into())
+        let volume = match namespace {
+            Some(namespace) => Volume::create(spec, namespace, bytes).map(Arc::new),
+            None => Err(io::ErrorKind::Unsupported.into()),
         };
         if spec.refuses_scan
             && let Err(error) = &volume
@@ -189,7 +194,7 @@ impl Sandbox {
             .map_err(|error| io::Error::other(format!("cannot create the sandbox: {error}")))
     }
 
-    fn assemble(spec: Spec) -> io::Result<Self> {
+    fn assemble(mut spec: Spec) -> io::Result<Self> {
         let is_root = geteuid().is_root();
         if spec.is_required && !is_root {
             return Err(io::Error::other(
@@ -212,6 +217,7 @@ impl Sandbox {
             .then(|| Cgroup::create(spec.limits, spec.budget.as_ref()))
             .transpose()?;
         let mut mounts = Vec::new();
+        let mut root = None;
         if support.has_namespaces {
             fs::set_permissions(&spec.dir, Permissions::from_mode(0o700))?;
             fs::set_permissions(&tmp, Permissions::from_mode(0o1777))?;
@@ -222,6 +228,13 @@ impl Sandbox {
             mounts = bubblewrap::standard_mounts(&spec, &tmp)?;
             mounts.extend(cgroup.iter().flat_map(Cgroup::mounts));
             mounts.extend_from_slice(&spec.mounts);
+            if let Some(settings) = &spec.read_only {
+                let scratch = root
+                    .insert(Root::arrange(&spec, settings, &mounts)?)
+                    .scratch();
+                mounts.push(scratch.clone());
+                spec.mounts.push(scratch);
+            }
             // This mount is the last, so that root creates no mount point among the program's own files.
             mounts.extend(spec.persistent.clone());
         } else if spec.persistent.is_some() {
@@ -233,15 +246,23 @@ impl Sandbox {
         }
 
         let is_private = support.has_namespaces && spec.network == NetworkMode::Private;
-        let network = is_private.then(Network::create).transpose()?;
+        let network = is_private
+            .then(|| Network::create(spec.machine.as_ref()))
+            .transpose()?;
         let egress = network.as_ref().map(Egress::start).transpose()?;
 
         // Without a cgroup, nothing could evict the program.
-        let disk = cgroup
-            .as_ref()
-            .and(spec.limits.disk_mib)
-            .map(|mib| DiskLimit::create(&spec, mib, &support))
+        let disk_mib = cgroup.as_ref().and(spec.limits.disk_mib);
+        let has_mounts = support.has_namespaces && (disk_mib.is_some() || root.is_some());
+        let namespace = has_mounts.then(MountNamespace::create).transpose()?;
+        let disk = disk_mib
+            .map(|mib| DiskLimit::create(&spec, mib, namespace.as_ref()))
             .transpose()?;
+        if let (Some(root), Some(namespace), Some(settings)) =
+            (&mut root, &namespace, &spec.read_only)
+        {
+            root.mount(namespace, &settings.home)?;
+        }
 
         let network = network.unwrap_or_default();
         let is_tenant = spec.budget.as_ref().is_some_and(|budget| budget.is_tenant);
@@ -255,6 +276,8 @@ impl Sandbox {
             spec,
             support,
             mounts,
+            namespace,
+            root,
             network,
             egress: egress.map(Arc::new),
             cgroup: cgroup.map(Arc::new),
@@ -298,13 +321,24 @@ impl Sandbox {
         })
     }
 
-    /// Tells the agent about the first files that the program writes into its working directory. Does nothing unless a
-    /// file system enforces the disk limit.
-    pub fn report_written_files(&self) -> io::Result<()> {
-        match self.disk.as_ref().map(|disk| &disk.volume) {
-            Some(Ok(volume)) => super::written::watch(Arc::downgrade(volume)),
-            _ => Ok(()),
-        }
+    /// Completes a read-only root: mounts the writable paths that have a volume, and starts to report refused writes to
+    /// the agent. Call this once, after [`Self::mount_fuse`] and before the program starts. Blocks on the volumes.
+    pub fn open_paths(&self) -> io::Result<()> {
+        let Some((root, namespace)) = self.root.as_ref().zip(self.namespace.as_ref()) else {
+            return Ok(());
+        };
+
+        root.attach_volumes(namespace, &self.mounts, |program| {
+            self.command(program, &BTreeMap::new())
+        })?;
+        root.refusals.as_ref().map_or(Ok(()), Refusals::watch)
+    }
+
+    /// The first paths outside its writable paths that the program has tried to write, as for
+    /// [`super::read_refused_writes`].
+    pub fn refused_writes(&self) -> Vec<String> {
+        let refusals = self.root.as_ref().and_then(|root| root.refusals.as_deref());
+        refusals.map_or_default(Refusals::collect)
     }
 
     /// What enforces the disk limit; `None` if nothing does.
@@ -342,6 +376,10 @@ impl Sandbox {
     /// in no mount is returned unchanged.
     pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = path.as_ref();
+        if self.root.is_some() && path == self.spec.workdir {
+            return APP_DIR.into();
+        }
+
         let mut visible = self.mounts.iter().filter_map(|mount| {
             let rest = path.strip_prefix(&mount.source).ok()?;
             Some(mount.target.iter().chain(rest).collect::<PathBuf>())
@@ -434,12 +472,13 @@ impl Sandbox {
         engine: &str,
         variables: &BTreeMap<String, String>,
     ) -> io::Result<(Command, fs::File)> {
-        let Some(Ok(volume)) = self.disk.as_ref().map(|disk| &disk.volume) else {
+        let volume = self.disk.as_ref().map(|disk| &disk.volume);
+        let (Some(Ok(_)), Some(namespace)) = (volume, &self.namespace) else {
             return Err(io::Error::other(
                 "the host needs an agent that runs as root, with namespaces, cgroups and loop devices",
             ));
         };
-        let fuse = Fuse::mount(&self.spec, &volume.namespace_path())?;
+        let fuse = Fuse::mount(&self.spec, &namespace.path())?;
 
         let common = self.mounts.len();
         self.mounts.extend(fuse.engine_mounts);
@@ -468,14 +507,17 @@ impl Sandbox {
 
         let mut namespaces = Vec::new();
         namespaces.extend(self.network.path().map(|path| format!("--net={path}")));
-        if let Some(disk) = &self.disk {
-            if let Ok(volume) = &disk.volume {
-                namespaces.push(format!("--mount={}", volume.namespace_path()));
-            } else {
-                // Twice the limit, so that the scan still finds a reason to evict.
-                let size_max = format!("--fsize={}", 2 * disk.bytes);
-                command.args(["/usr/bin/prlimit", &size_max, "--"]);
-            }
+        namespaces.extend(
+            self.namespace
+                .iter()
+                .map(|namespace| format!("--mount={}", namespace.path())),
+        );
+        if let Some(disk) = &self.disk
+            && disk.volume.is_err()
+        {
+            // Twice the limit, so that the scan still finds a reason to evict.
+            let size_max = format!("--fsize={}", 2 * disk.bytes);
+            command.args(["/usr/bin/prlimit", &size_max, "--"]);
         }
         if !namespaces.is_empty() {
             command.arg("/usr/bin/nsenter").args(namespaces);
@@ -486,7 +528,8 @@ impl Sandbox {
             for descriptor in FILTER_DESCRIPTORS {
                 command.args(["--add-seccomp-fd", descriptor]);
             }
-            bubblewrap::add_options(&mut command, &self.mounts, &self.spec.hidden);
+            let root = self.root.as_ref().map(Root::view);
+            bubblewrap::add_options(&mut command, &self.spec, root, &self.mounts);
             command
                 .arg("--chdir")
                 .arg(self.path(&self.spec.workdir))
@@ -499,10 +542,14 @@ impl Sandbox {
 
     fn environment(&self, variables: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let tmp = self.path(self.spec.dir.join("tmp")).display().to_string();
+        let home = match self.root.as_ref().and(self.spec.read_only.as_ref()) {
+            Some(settings) => settings.home.display().to_string(),
+            None => tmp.clone(),
+        };
         let defaults = [
             ("PATH", "/usr/local/bin:/usr/bin:/bin"),
             ("LANG", "C.UTF-8"),
-            ("HOME", tmp.as_str()),
+            ("HOME", home.as_str()),
             ("TMPDIR", tmp.as_str()),
         ];
         let mut all =
@@ -543,6 +590,9 @@ impl Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
+        // A program that exits on a refused write is faster than the watching thread.
+        self.refused_writes();
+
         if self
             .cgroup
             .take()

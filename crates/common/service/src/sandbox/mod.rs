@@ -1,7 +1,7 @@
 //! Runs untrusted programs with their own user, file system view, network namespace and cgroup.
 //!
-//! The process that creates a [`Sandbox`] is its supervisor, and stays outside. The program has only a loopback interface,
-//! on which the supervisor provides whatever it may reach.
+//! The process that creates a [`Sandbox`] is its supervisor, and stays outside. The program's network leads nowhere,
+//! and the supervisor provides on its loopback interface whatever the program may reach.
 
 mod bandwidth;
 pub mod broker;
@@ -13,12 +13,15 @@ mod egress;
 mod fuse;
 mod host_files;
 mod launcher;
+mod layout;
+mod mount_namespace;
 mod network;
 mod policy;
+mod refusals;
+mod root;
 mod seccomp;
 mod spec;
 mod volume;
-mod written;
 
 pub use bandwidth::check_disk_weights;
 pub use budget::Budget;
@@ -27,7 +30,10 @@ pub use disk::Eviction;
 pub use fuse::pass_fuse_device;
 pub use host_files::is_visible;
 pub use launcher::{Sandbox, Support};
-pub use network::{DUMMY_ADDRESS, Network};
+pub use network::Network;
 pub use policy::{read_isolation, read_policy};
-pub use spec::{APP_DIR, EPHEMERAL_STORAGE_MIB, Limits, Mount, NetworkMode, Spec};
-pub use written::read_written_files;
+pub use refusals::read_refused_writes;
+pub use spec::{
+    APP_DIR, Backing, EPHEMERAL_STORAGE_MIB, Limits, Machine, Mount, NetworkMode, ReadOnlyRoot,
+    Spec, WritablePath,
+};

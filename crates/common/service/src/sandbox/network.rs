@@ -13,13 +13,12 @@ use std::sync::Arc;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use super::spec::Machine;
+
 const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
 /// The `ip` commands that set up the namespace's network. They make every address local, so a connection that no rule
 /// redirects is refused immediately.
 const INTERFACES: &str = "link set lo up\nroute add local default dev lo src 127.0.0.1\n";
-/// The address of the interface that [`Network::add_dummy_interface`] adds. RFC 7600 reserves this address, so no
-/// destination has it.
-pub const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const BACKLOG: u32 = 1_024;
 
 /// A handle to the network of a sandboxed program: a private network namespace or, by default, the host's network.
@@ -30,6 +29,7 @@ pub struct Network(Option<Arc<Namespaces>>);
 struct Namespaces {
     host: File,
     private: File,
+    own_address: Option<Ipv4Addr>,
 }
 
 /// Returns the thread to the host's namespace when dropped.
@@ -47,7 +47,7 @@ impl Drop for Restore<'_> {
 
 impl Network {
     /// Creates a namespace, which ends with its last process, socket and handle.
-    pub(super) fn create() -> io::Result<Self> {
+    pub(super) fn create(machine: Option<&Machine>) -> io::Result<Self> {
         let host = File::open(CURRENT_NAMESPACE)?;
         // The root of a user namespace may be allowed to leave, but not to return.
         setns(&host, CloneFlags::CLONE_NEWNET)?;
@@ -58,8 +58,17 @@ impl Network {
             File::open(CURRENT_NAMESPACE)?
         };
 
-        let network = Self(Some(Arc::new(Namespaces { host, private })));
+        let network = Self(Some(Arc::new(Namespaces {
+            host,
+            private,
+            own_address: machine.map(|machine| machine.address),
+        })));
         network.configure("ip", "-batch", INTERFACES)?;
+        if let Some(machine) = machine
+            && let Err(error) = network.add_interface(machine)
+        {
+            tracing::warn!(%error, "the sandbox has only a loopback interface");
+        }
         Ok(network)
     }
 
@@ -68,13 +77,20 @@ impl Network {
         self.0.is_some()
     }
 
-    /// Adds an interface that leads nowhere, for libraries that fail on a machine with only a loopback interface. For
-    /// example, Dubbo then logs a stack trace with every message. Fails unless the network is private.
-    pub fn add_dummy_interface(&self) -> io::Result<()> {
+    /// The address of the program's host name; `None` if that name is `localhost`.
+    pub fn own_address(&self) -> Option<Ipv4Addr> {
+        self.0.as_ref()?.own_address
+    }
+
+    /// Adds an interface that leads nowhere. Libraries derive ids from its addresses, and some fail on a machine with
+    /// only a loopback interface. For example, Dubbo then logs a stack trace with every message.
+    fn add_interface(&self, machine: &Machine) -> io::Result<()> {
+        let address = machine.address;
+        let mac = machine.mac.map(|byte| format!("{byte:02x}")).join(":");
         // More kernels have the driver `veth` than the driver `dummy`. Both ends stay in this namespace.
         let script = format!(
-            "link add eth0 type veth peer name eth1\n\
-             address add {DUMMY_ADDRESS}/32 dev eth0\n\
+            "link add eth0 address {mac} type veth peer name eth1\n\
+             address add {address}/32 dev eth0\n\
              link set eth0 up\n\
              link set eth1 up\n"
         );
@@ -143,12 +159,23 @@ impl Network {
         socket.listen(BACKLOG)
     }
 
-    /// Connects to a port of the program's 127.0.0.1, with `TCP_NODELAY`.
+    /// Connects to a port of the program, with `TCP_NODELAY`. The program may listen on 127.0.0.1, or only on the
+    /// address of its host name.
     pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let socket = self.within(TcpSocket::new_v4)?;
-        let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
+        let connected = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await;
+
+        match (connected, self.own_address()) {
+            // The source stays 127.0.0.1, because programs accept `X-Forwarded-For` only from a proxy that they trust.
+            (Err(error), Some(address)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                self.connect_from(Ipv4Addr::LOCALHOST, address, port).await
+            }
+            (connected, _) => {
+                let stream = connected?;
+                stream.set_nodelay(true)?;
+                Ok(stream)
+            }
+        }
     }
 
     /// Connects from `source` to a port of `address`, with `TCP_NODELAY`. Both are loopback addresses in the program's

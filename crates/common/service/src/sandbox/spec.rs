@@ -1,6 +1,6 @@
 //! The description of a sandbox.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,13 @@ pub struct Spec {
     /// A mount whose files are stored elsewhere, so that the disk limit neither counts nor discards them.
     #[serde(skip)]
     pub persistent: Option<Mount>,
+    /// Makes everything but some paths read-only, and shows `workdir` at [`APP_DIR`]. The sandbox rearranges the files of
+    /// that directory. Needs namespaces.
+    #[serde(skip)]
+    pub read_only: Option<ReadOnlyRoot>,
+    /// The program's host name and network interface. With `None`, the name is `localhost`.
+    #[serde(skip)]
+    pub machine: Option<Machine>,
     /// The directories that are hidden from the program, even if they are below a visible directory.
     pub hidden: Vec<PathBuf>,
     /// The program's working directory, within one of the mounts.
@@ -51,6 +58,48 @@ pub struct Spec {
     /// Whether the sandbox must fail if only a scan could enforce its disk limit.
     #[serde(skip)]
     pub refuses_scan: bool,
+}
+
+/// What a program learns when it asks on which machine it runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Machine {
+    /// The host name, which resolves to `address`.
+    pub name: String,
+    /// The address of the interface `eth0`, which exists only in the sandbox.
+    pub address: Ipv4Addr,
+    /// The MAC address of that interface.
+    pub mac: [u8; 6],
+}
+
+/// The exceptions in a sandbox whose files are read-only. `/tmp` and the writable mounts stay writable too.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadOnlyRoot {
+    /// The program's home directory.
+    pub home: PathBuf,
+    /// The writable paths. No path may lie within a path that is a file or has a volume, except an optional one.
+    pub paths: Vec<WritablePath>,
+}
+
+/// A directory or a file that a program can write. It starts with the files that the working directory has there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WritablePath {
+    /// The absolute path in the sandbox, without `..`.
+    pub path: PathBuf,
+    /// Whether the path is a file, if the working directory has nothing there.
+    pub is_file: bool,
+    /// Where the files are kept.
+    pub backing: Backing,
+}
+
+/// The storage behind a [`WritablePath`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Backing {
+    /// The sandbox's own disk space.
+    Scratch,
+    /// Like `Scratch`, but the path is left out if something is in its way.
+    OptionalScratch,
+    /// The same path below the mount with this target, such as `/volume/app/uploads` for `/app/uploads`.
+    Volume(PathBuf),
 }
 
 /// A file or directory of the host that a program sees.

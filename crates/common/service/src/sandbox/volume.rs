@@ -5,15 +5,13 @@
 //! the sandbox's writable directories, so the kernel releases it when the supervisor and the program are gone.
 
 use std::fs::{self, File};
-use std::os::fd::AsRawFd as _;
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::process::Command;
-use std::{io, thread};
 
-use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::fstatvfs;
 
+use super::mount_namespace::{MountNamespace, run, script};
 use super::spec::Spec;
 use crate::files;
 
@@ -22,7 +20,6 @@ use crate::files;
 pub(super) const BLOCK_BYTES: u64 = 4_096;
 /// The name of the image in a directory whose files outlast the sandbox.
 const IMAGE_FILE: &str = "volume.ext4";
-const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A script that formats the image `$1` as ext4, with the journal feature `$2`. It writes only about 100 KiB, because
 /// the inode tables and the journal of a sparse file are already zero.
@@ -35,7 +32,6 @@ mke2fs -q -t ext4 -b 4096 -i 4096 -m 0 -O "$2,^resize_inode,sparse_super2" \
 ///
 /// `discard` returns the blocks of a removed file to the host. Overlay options cannot hold every path, hence relative ones.
 const MOUNT: &str = r#"
-mount -n --make-rslave /
 mkdir volume
 mount -n -t ext4 -o "loop,nosuid,nodev,discard,noinit_itable,$2" "$1" volume
 cd volume
@@ -57,7 +53,6 @@ done"#;
 /// It is an ext4 image, mounted only in the sandbox's mount namespace.
 #[derive(Debug)]
 pub(super) struct Volume {
-    namespace: File,
     /// The root directory of the file system.
     root: File,
 }
@@ -67,17 +62,14 @@ impl Volume {
     /// message, and does not merely get `ENOSPC`.
     ///
     /// Fails on a host without loop devices, ext4, overlayfs or `mke2fs`, and on a full disk.
-    pub(super) fn create(spec: &Spec, limit_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(
+        spec: &Spec,
+        namespace: &MountNamespace,
+        limit_bytes: u64,
+    ) -> io::Result<Self> {
         let image = spec.kept.as_ref().unwrap_or(&spec.dir).join(IMAGE_FILE);
-        let volume = format(spec, &image, limit_bytes).and_then(|()| {
-            // A thread cannot return from a mount namespace of its own.
-            thread::scope(|scope| {
-                thread::Builder::new()
-                    .spawn_scoped(scope, || Self::mount(spec, &image))?
-                    .join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            })
-        });
+        let volume = format(spec, &image, limit_bytes)
+            .and_then(|()| namespace.within(|| Self::mount(spec, &image)));
 
         // The loop device keeps a removed image until it is unmounted. A kept image that cannot be mounted is replaced next time.
         if spec.kept.is_none() || volume.is_err() {
@@ -87,8 +79,6 @@ impl Volume {
     }
 
     fn mount(spec: &Spec, image: &Path) -> io::Result<Self> {
-        unshare(CloneFlags::CLONE_NEWNS)?;
-
         let mut command = script(MOUNT);
         command.current_dir(&spec.dir).arg(image);
         if let Some(kept) = &spec.kept {
@@ -103,24 +93,8 @@ impl Volume {
         run(command)?;
 
         Ok(Self {
-            namespace: File::open("/proc/thread-self/ns/mnt")?,
             root: File::open(spec.dir.join("volume"))?,
         })
-    }
-
-    /// The path by which a child process can enter the mount namespace.
-    pub(super) fn namespace_path(&self) -> String {
-        let descriptor = self.namespace.as_raw_fd();
-        format!("/proc/{}/fd/{descriptor}", std::process::id())
-    }
-
-    /// The path by which a child process can see what the program has written into its last writable mount.
-    pub(super) fn changes_path(&self) -> String {
-        format!(
-            "/proc/{}/fd/{}/upper1",
-            std::process::id(),
-            self.root.as_raw_fd()
-        )
     }
 
     /// The number of the loop device that holds the file system.
@@ -173,21 +147,4 @@ fn format(spec: &Spec, image: &Path, limit_bytes: u64) -> io::Result<()> {
     run(command)?;
 
     fs::rename(partial, image)
-}
-
-fn script(text: &str) -> Command {
-    let mut command = Command::new("/bin/sh");
-    command.env_clear().env("PATH", SEARCH_PATH);
-    command.args(["-ec", text, "volume"]);
-    command
-}
-
-fn run(mut command: Command) -> io::Result<()> {
-    let output = command.output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-
-    let message = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(message.lines().next().unwrap_or_default()))
 }

@@ -6,5 +6,6 @@ mod http;
 mod output;
 mod process;
 mod sandbox;
+mod sandbox_paths;
 mod supervision;
 mod support;

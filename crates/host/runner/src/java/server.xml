@@ -4,7 +4,7 @@
     <Connector address="127.0.0.1" port="${port.http}"/>
     <Engine name="Catalina" defaultHost="localhost">
       <Valve className="org.apache.catalina.valves.RemoteIpValve" portHeader="X-Forwarded-Port"/>
-      <Host name="localhost" autoDeploy="false" deployOnStartup="false" failCtxIfServletStartFails="true">
+      <Host name="localhost" createDirs="false" autoDeploy="false" deployOnStartup="false" failCtxIfServletStartFails="true">
         <Valve className="org.apache.catalina.valves.ErrorReportValve" showReport="false" showServerInfo="false"/>
         <Context path="" docBase="${catalina.home}/../app"/>
       </Host>

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::bucket::quota::Relay;
 use crate::context::Context;
 
-const MOUNT_PATH: &str = "/shared";
+pub(crate) const MOUNT_PATH: &str = "/shared";
 const ENGINE: &str = "/usr/bin/s3fs";
 /// The pause between two probes of the mount, and also the timeout of a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);

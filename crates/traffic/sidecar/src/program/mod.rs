@@ -1,6 +1,7 @@
 //! Starts the application's program with its own directory, environment, user and limits.
 
 pub(crate) mod launcher;
+pub(crate) mod paths;
 pub(crate) mod pod_lease;
 
 use std::io;
@@ -63,6 +64,17 @@ impl Program {
         match self {
             Self::Local(program) => program.wait().await,
             Self::Launched(program) => program.wait().await,
+        }
+    }
+
+    /// The first paths that the program could not write.
+    pub(crate) fn refused_writes(&self) -> Vec<String> {
+        match self {
+            Self::Local(program) => program
+                .sandbox
+                .as_deref()
+                .map_or_default(sandbox::Sandbox::refused_writes),
+            Self::Launched(_) => Vec::new(),
         }
     }
 
@@ -170,14 +182,14 @@ impl Drop for LocalProgram {
 }
 
 /// Computes the arguments and environment variables with which the program starts. It fills the template with the
-/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files in `dir`. `member` has
-/// the further variables of a member.
+/// addresses of the sidecar's endpoints, and with the current configuration and secrets from their files in `dir`. `own` has
+/// the variables of this instance alone: its number, or those of a member.
 pub(crate) fn invocation(
     context: &Context,
     dir: &Path,
     template: &InstanceTemplate,
     ports: &Ports,
-    member: Option<Variables>,
+    own: Option<Variables>,
 ) -> io::Result<Invocation> {
     let mut bindings =
         ports.environment(&context.name, &context.key.token(), &dir.to_string_lossy());
@@ -196,7 +208,7 @@ pub(crate) fn invocation(
         &used,
         &settings.secrets,
     ));
-    bindings.extend(member.unwrap_or_default());
+    bindings.extend(own.unwrap_or_default());
 
     expand(template, &bindings, &settings).map_err(io::Error::other)
 }
