@@ -1,7 +1,9 @@
-//! Chooses the hosts and ports of an application's instances.
+//! Chooses the hosts, ports and numbers of an application's instances.
 //!
 //! A unit's requests are served on the host of its primary, so instances follow the replicas. Further hosts are chosen as
 //! for a replica: by zone, role and free capacity. Instances leave a host only when others can take their requests.
+
+mod numbers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -170,6 +172,7 @@ impl Planner<'_> {
                 self.plan_data_center(dc, &mut plan);
             }
             self.keep_cache_hosts(&mut plan);
+            numbers::allocate(self.application, &mut plan.placement);
         }
 
         plan
@@ -426,6 +429,7 @@ impl Planner<'_> {
                 .map(|current| current.cache_port)
                 .or_else(|| free.next())?,
             ports,
+            numbers: current.map_or_default(|current| current.numbers.clone()),
         })
     }
 }
@@ -654,6 +658,51 @@ mod tests {
             [0, 32, 1, 33].map(|number| placement.port(number).unwrap()),
             [12_000, 12_001, 12_003, 12_004]
         );
+    }
+
+    #[test]
+    fn numbers_are_unique_and_stable_and_rest_after_their_host_is_lost() {
+        let hosts = ["a", "b", "c", "d"].map(|name| host(name, json!({})));
+        let mut candidates = hosts.each_ref().map(candidate);
+        let mut web = application();
+        web.spec.hosts_per_data_center = Some(3);
+        let numbers = |web: &Application| -> BTreeSet<u16> {
+            let hosts = web.status.placement.values();
+            hosts.flat_map(|host| host.numbers.iter()).collect()
+        };
+
+        place(&mut web, &candidates);
+        let before = web.status.placement[&hosts[0].0].numbers.clone();
+        assert_eq!(numbers(&web), (0..12).collect());
+
+        web.spec.instances = 2;
+        web.spec.processes = serde_json::from_value(json!({"w": {"command": ["w"]}})).unwrap();
+        place(&mut web, &candidates);
+        let after = &web.status.placement[&hosts[0].0].numbers;
+        assert_eq!(after.web[..2], before.web);
+        let own = [0, 1, 32, 33, 64, 96].map(|number| after.of_instance(number).unwrap());
+        assert_eq!(
+            (BTreeSet::from(own).len(), after.of_instance(65)),
+            (6, None)
+        );
+
+        let mut used = numbers(&web);
+        for lost in (0..4).cycle().take(20) {
+            for (index, candidate) in candidates.iter_mut().enumerate() {
+                candidate.liveness = if index == lost {
+                    Liveness::Lost
+                } else {
+                    Liveness::Reporting
+                };
+            }
+            let old = numbers(&web);
+            place(&mut web, &candidates);
+
+            let new = numbers(&web);
+            let remainders: BTreeSet<u16> = old.union(&new).map(|number| number % 32).collect();
+            assert_eq!((new.len(), remainders.len()), (24, 32));
+            assert!(new.difference(&old).all(|number| used.insert(*number)));
+        }
     }
 
     #[test]

@@ -2,5 +2,6 @@
 
 pub mod environment;
 mod inline_code;
+pub mod machine;
 mod shell_script;
 pub mod variables;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_program::environment::Ports;
-use dujiang_service::sandbox::{DUMMY_ADDRESS, Network};
+use dujiang_service::sandbox::Network;
 use nix::unistd::geteuid;
 use tokio::task::JoinSet;
 
@@ -114,12 +114,6 @@ impl Endpoints<'_> {
         ports: &Ports,
         tasks: &mut JoinSet<()>,
     ) -> io::Result<()> {
-        if self.network.is_private()
-            && let Err(error) = self.network.add_dummy_interface()
-        {
-            tracing::warn!(%error, "the sandbox has only a loopback interface");
-        }
-
         let mut endpoints = BTreeMap::new();
         for (service, &port) in &ports.services {
             let triple_port = port + TRIPLE_PORT_OFFSET;
@@ -130,11 +124,10 @@ impl Endpoints<'_> {
             );
             endpoints.insert(service.to_string(), nacos::Endpoints { port, triple_port });
 
-            // In a URL such as dubbo://127.0.0.1:18100, Dubbo replaces the host by the address of the dummy interface.
-            if self.network.is_private() {
+            // In a URL such as dubbo://127.0.0.1:18100, Dubbo replaces the host by the instance's own address.
+            if let Some(address) = self.network.own_address() {
                 tasks.spawn(
-                    Endpoint::new(egress, service)
-                        .serve(self.network.listen_at(DUMMY_ADDRESS, port)?),
+                    Endpoint::new(egress, service).serve(self.network.listen_at(address, port)?),
                 );
             }
         }

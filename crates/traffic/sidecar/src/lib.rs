@@ -40,17 +40,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::application::instances::{InstanceTemplate, search_path};
+use dujiang_api::application::paths::advice;
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::bindings::POD_SETTINGS_DIR;
 use dujiang_pki::{Identity, TlsListener};
 use dujiang_program::environment::Ports;
+use dujiang_program::machine::InstanceNumber;
 use dujiang_program::variables::Invocation;
 use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;
 use futures_util::future::select;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use crate::bucket::mount::BucketMount;
@@ -164,8 +166,10 @@ async fn supervise(
         .member_volume
         .map(|volume| MemberSetup::load(&context, template, settings.to_owned(), volume))
         .transpose()?;
+    let number = launch.map_or(Ok(None), sandbox::instance_number)?;
+    let machine = sandbox::machine(&context.name, number);
     let sandbox = match launch {
-        Some(launch) => sandbox::create(launch, template, setup.as_ref())?,
+        Some(launch) => sandbox::create(launch, template, setup.as_ref(), machine)?,
         None => None,
     };
     let network = sandbox
@@ -198,12 +202,13 @@ async fn supervise(
         context: &context,
         settings,
         setup,
+        number,
         template,
         ports: &ports,
         endpoints: &mut endpoints,
     };
     let (mut program, member) = match (launch, launcher) {
-        (Some(launch), _) => start.on_host(launch, sandbox)?,
+        (Some(launch), _) => start.on_host(launch, sandbox).await?,
         (None, Some((connection, lease))) => start.in_pod(connection, lease).await?,
         (None, None) => (None, None),
     };
@@ -238,6 +243,7 @@ struct Start<'a> {
     settings: &'a Path,
     /// The member that the program runs as, if the application has members.
     setup: Option<MemberSetup>,
+    number: Option<InstanceNumber>,
     template: &'a InstanceTemplate,
     ports: &'a Ports,
     endpoints: &'a mut JoinSet<()>,
@@ -248,7 +254,7 @@ type Started = (Option<Program>, Option<Arc<Member>>);
 
 impl Start<'_> {
     /// Starts the program as a child process, after the mount of its bucket and the endpoints of its peers.
-    fn on_host(
+    async fn on_host(
         mut self,
         launch: &Launch,
         mut sandbox: Option<dujiang_service::sandbox::Sandbox>,
@@ -260,6 +266,11 @@ impl Start<'_> {
                 .env
                 .entry("PATH".to_owned())
                 .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
+            // A release has its dependencies' bytecode, which Python would ignore with `PYTHONPYCACHEPREFIX`.
+            if template.paths.is_some() {
+                let name = "PYTHONDONTWRITEBYTECODE".to_owned();
+                invocation.env.entry(name).or_insert_with(|| "1".to_owned());
+            }
         }
 
         let uid = launch.sandbox.as_ref().map(|options| options.uid);
@@ -270,6 +281,10 @@ impl Start<'_> {
             .transpose()?;
 
         let sandbox = sandbox.map(Arc::new);
+        if let Some(sandbox) = sandbox.clone() {
+            // The shared volume is served by this runtime.
+            spawn_blocking(move || sandbox.open_paths()).await??;
+        }
         let member = match &sandbox {
             Some(sandbox) => {
                 let scripts = Scripts::new(Some(Arc::clone(sandbox)), invocation.env.clone());
@@ -300,6 +315,7 @@ impl Start<'_> {
 
     fn invocation(&self) -> io::Result<Invocation> {
         let own = self.setup.as_ref().map(MemberSetup::variables);
+        let own = own.or_else(|| self.number.map(InstanceNumber::variables));
         program::invocation(self.context, self.settings, self.template, self.ports, own)
     }
 
@@ -341,7 +357,14 @@ async fn serve_without_requests(
     let mut outbox = Box::pin(database::relay_outbox(context, None, stopping));
     let supervise = async {
         tokio::select! {
-            status = exited(program.as_mut()) => return status,
+            status = exited(program.as_mut()) => {
+                // A command has no status in which its refused writes could appear.
+                let refused = program.as_ref().map_or_default(Program::refused_writes);
+                if process_type == ProcessType::Command && !refused.is_empty() {
+                    tracing::error!(reason = %advice(&refused), "a write was refused");
+                }
+                return status;
+            }
             () = shutdown => {}
         }
 

@@ -3,6 +3,8 @@
 //! Each application has a directory `apps/NAME` with its credentials, its settings, its unpacked releases, and a
 //! working directory per instance.
 
+mod numbers;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -27,6 +29,7 @@ use nix::unistd::geteuid;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
+use self::numbers::NumberFiles;
 use super::commands::{self, Preparation, Preparations};
 use super::releases::Releases;
 use super::runtime::Runtime;
@@ -124,6 +127,7 @@ pub(crate) struct Processes {
     reservations: BTreeMap<String, Reservation>,
     stopping: BTreeMap<String, Stopping>,
     commands: Preparations,
+    numbers: NumberFiles,
     /// The directory of the process records. `None` until the agent has begun to stop the instances that an earlier
     /// agent left behind.
     records: Option<PathBuf>,
@@ -142,6 +146,7 @@ impl Processes {
             reservations: BTreeMap::new(),
             stopping: BTreeMap::new(),
             commands: Preparations::new(),
+            numbers: NumberFiles::default(),
             records: None,
             has_written_files: false,
         }
@@ -316,6 +321,7 @@ impl Runtime for Processes {
         let mut desired = Vec::new();
         let mut used = Vec::new();
         let mut reservations = BTreeMap::new();
+        let earlier_numbers = std::mem::take(&mut self.numbers);
         self.has_written_files = true;
         self.waiting.clear();
         self.write_failures.clear();
@@ -324,8 +330,9 @@ impl Runtime for Processes {
             .retain(|_, stopping| !stopping.task.is_finished());
 
         for workload in &workloads {
-            let port = |number| view.placement(&workload.name)?.port(number);
-            let Some(first_port) = port(0) else {
+            let placement = view.placement(&workload.name);
+            let Some((placement, first_port)) = placement.and_then(|own| Some((own, own.port(0)?)))
+            else {
                 continue;
             };
 
@@ -341,24 +348,28 @@ impl Runtime for Processes {
                     });
 
             if workload.process_type == ProcessType::Command {
-                let preparation = match obstacle.clone() {
-                    Some((Dependency::Sandbox, Some(refusal))) => Preparation::Refused(refusal),
-                    Some((dependency, _)) => Preparation::Waiting(dependency),
-                    None => Preparation::Process(Box::new(attachment.apply(command(
-                        view,
-                        workload,
-                        &reservation,
-                    )))),
-                };
+                let preparation = prepare_command(obstacle.clone(), || {
+                    attachment.apply(command(view, workload, &reservation))
+                });
                 self.commands.insert(workload.process.clone(), preparation);
+                self.numbers.insert_command(
+                    &reservation.dir,
+                    command_workdir(view, workload),
+                    &placement.numbers.commands,
+                    &earlier_numbers,
+                );
             }
 
             for number in workload.numbers.clone() {
-                // An added instance gets its port a moment later, if the host has room for it.
+                // An added instance gets its port and its unique number a moment later, if the host has room for it.
                 let is_worker = workload.process_type == ProcessType::Worker;
-                let Some(port) = port(number).or(is_worker.then_some(0)) else {
+                let Some(port) = placement.port(number).or(is_worker.then_some(0)) else {
                     continue;
                 };
+                let unique = placement.numbers.of_instance(number);
+                if unique.is_none() && !placement.numbers.is_empty() {
+                    continue;
+                }
 
                 let name = format!("{}-{number}", workload.name);
                 let address = view.host.socket(port);
@@ -376,15 +387,11 @@ impl Runtime for Processes {
                 }
 
                 let workdir = reservation.workdir(&name);
+                self.numbers
+                    .insert(&reservation.dir, workdir.clone(), unique);
+                let spec = sidecar(view, workload, &reservation, &name, workdir, address);
                 desired.push(DesiredProcess {
-                    spec: attachment.apply(sidecar(
-                        view,
-                        workload,
-                        &reservation,
-                        &name,
-                        workdir,
-                        address,
-                    )),
+                    spec: attachment.apply(spec),
                     address,
                     can_start: obstacle.is_none(),
                     revision,
@@ -407,6 +414,7 @@ impl Runtime for Processes {
         let trash = view.options.trash();
         self.retire(&mut desired, &reservations, &trash);
         self.reservations = reservations;
+        self.numbers.write(&earlier_numbers);
         self.instances.apply(desired).await;
 
         if view.resources.synced && self.records.is_none() {
@@ -545,6 +553,18 @@ fn write_files(view: &HostView<'_>, dir: &Path, workload: &Workload, uid: u32) -
     })
 }
 
+fn prepare_command(obstacle: Option<Obstacle>, spec: impl FnOnce() -> Spec) -> Preparation {
+    match obstacle {
+        Some((Dependency::Sandbox, Some(refusal))) => Preparation::Refused(refusal),
+        Some((dependency, _)) => Preparation::Waiting(dependency),
+        None => Preparation::Process(Box::new(spec())),
+    }
+}
+
+fn command_workdir(view: &HostView<'_>, workload: &Workload) -> PathBuf {
+    commands::directory(view.options, &workload.process).join("work")
+}
+
 fn command(view: &HostView<'_>, workload: &Workload, reservation: &Reservation) -> Spec {
     let dir = commands::directory(view.options, &workload.process);
     let name = format!("command-{}", workload.process);
@@ -553,7 +573,7 @@ fn command(view: &HostView<'_>, workload: &Workload, reservation: &Reservation) 
         workload,
         reservation,
         &name,
-        dir.join("work"),
+        command_workdir(view, workload),
         view.host.socket(0),
     );
 

@@ -24,6 +24,13 @@
     SPRING_CLOUD_NACOS_CONFIG_SERVERADDR: 127.0.0.1:8848
     SPRING_CLOUD_NACOS_DISCOVERY_SERVERADDR: 127.0.0.1:8848
 
+# Without these properties, the MAC address tells only 32 instances apart. Older releases of the library ignore them.
+# Spring resolves the placeholders, so that the properties are empty on a host that gives the instance no number.
+- with: [mybatis-plus-core-]
+  env:
+    MYBATISPLUS_GLOBALCONFIG_SEQUENCE_DATACENTERID: ${SNOWFLAKE_DATACENTER_ID:}
+    MYBATISPLUS_GLOBALCONFIG_SEQUENCE_WORKERID: ${SNOWFLAKE_WORKER_ID:}
+
 - declares: cache
   env: &redis
     SPRING_DATA_REDIS_HOST: $(REDIS_HOST)
