@@ -15,6 +15,7 @@ env:
   DB_NAME: $(PGDATABASE)
   DB_USER: $(PGUSER)
   DB_PASSWORD: $(PGPASSWORD)
+singleton: false  # runs in every data center
 probe: /healthz
 cpu_millis: 1000
 memory_mib: 256

@@ -8,6 +8,7 @@ database: true
 env:
   NODE_ENV: production
   SESSION_SECRET: $(secret.key)
+singleton: false  # runs in every data center
 probe: /healthz
 cpu_millis: 1000
 memory_mib: 256

@@ -8,6 +8,7 @@ database: true
 env:
   IHATEMONEY_SETTINGS_FILE_PATH: /proc/self/cwd/ihatemoney.cfg  # must be absolute
   SECRET_KEY: $(secret.key)
+singleton: false  # runs in every data center
 probe: /healthcheck
 cpu_millis: 1000
 memory_mib: 256

@@ -10,6 +10,7 @@ env:
   KINTO_PERMISSION_URL: $(DATABASE_URL)
   KINTO_CACHE_URL: $(DATABASE_URL)
   KINTO_USERID_HMAC_SECRET: $(secret.key)
+singleton: false  # runs in every data center
 probe: /v1/__lbheartbeat__
 cpu_millis: 1000
 memory_mib: 256

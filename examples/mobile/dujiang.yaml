@@ -4,6 +4,7 @@ owner: mobile-banking
 environment: qingshen/mobile/edge
 command: [/usr/bin/python3, -u, app.py]  # needs python3-authlib, -flask, -psycopg, -redis, -requests and -waitress on the hosts
 files: [app.py, database.py, sign_in.py, static]
+singleton: false  # runs in every data center
 probe: /health
 cpu_millis: 250
 memory_mib: 256

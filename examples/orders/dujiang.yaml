@@ -2,6 +2,7 @@
 name: orders
 owner: sales
 command: [/usr/bin/python3, -u, app.py]  # needs python3-pymysql and python3-confluent-kafka on the hosts
+singleton: false  # runs in every data center
 probe: /health
 cpu_millis: 250
 memory_mib: 128

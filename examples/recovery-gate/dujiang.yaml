@@ -3,6 +3,7 @@ name: checkout
 owner: sales
 command: [/usr/bin/python3, -u, app.py]  # needs python3-psycopg on the hosts
 files: [app.py, drill.py]
+singleton: false  # runs in every data center
 probe: /health
 cpu_millis: 250
 memory_mib: 128

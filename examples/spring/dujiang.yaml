@@ -10,6 +10,7 @@ env:
   SERVER_ADDRESS: $(HOST)
   SERVER_PORT: $(PORT)
   SPRING_DATASOURCE_URL: $(JDBC_DATABASE_URL)
+singleton: false  # runs in every data center
 probe: /healthz
 cpu_millis: 1000
 memory_mib: 512

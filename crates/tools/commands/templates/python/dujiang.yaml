@@ -1,6 +1,7 @@
 name: APPLICATION_NAME
 owner: APPLICATION_NAME-team  # whose scorecard it counts toward
 command: [/usr/bin/python3, -u, app.py]
+singleton: false  # it keeps no files and runs no timers, so it can run in every data center
 probe: /health
 hostnames: [APPLICATION_NAME.localhost]
 routes: [{ prefix: / }]  # the gateways forward these path prefixes unchanged
