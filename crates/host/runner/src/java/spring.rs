@@ -12,6 +12,35 @@ const WEB_SERVERS: [&str; 4] = [
     "spring-webflux-",
 ];
 
+/// The start of the file name of Spring Cloud Gateway's library, and the variable for its `trusted-proxies`. Version 4.3
+/// has renamed the properties. The first entry that matches applies.
+const TRUSTED_PROXIES: [(&str, &str); 6] = [
+    (
+        "spring-cloud-gateway-server-webmvc-",
+        "SPRING_CLOUD_GATEWAY_SERVER_WEBMVC_TRUSTEDPROXIES",
+    ),
+    (
+        "spring-cloud-gateway-server-mvc-4.3.",
+        "SPRING_CLOUD_GATEWAY_SERVER_WEBMVC_TRUSTEDPROXIES",
+    ),
+    (
+        "spring-cloud-gateway-server-mvc-",
+        "SPRING_CLOUD_GATEWAY_MVC_TRUSTEDPROXIES",
+    ),
+    (
+        "spring-cloud-gateway-server-webflux-",
+        "SPRING_CLOUD_GATEWAY_SERVER_WEBFLUX_TRUSTEDPROXIES",
+    ),
+    (
+        "spring-cloud-gateway-server-4.3.",
+        "SPRING_CLOUD_GATEWAY_SERVER_WEBFLUX_TRUSTEDPROXIES",
+    ),
+    (
+        "spring-cloud-gateway-server-",
+        "SPRING_CLOUD_GATEWAY_TRUSTEDPROXIES",
+    ),
+];
+
 /// A default that applies if all of its conditions hold.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -116,6 +145,16 @@ pub(super) fn defaults(
         probe = None;
     }
 
+    // Without this property, recent versions of Spring Cloud Gateway drop the client's address. The pattern is also
+    // matched against that address itself. Any address is safe, because the platform removes a client's own headers.
+    if let Some((_, name)) = TRUSTED_PROXIES
+        .iter()
+        .find(|(library, _)| has_any(libraries, &[library]))
+        && !settings.iter().any(|text| text.contains("trustedproxies"))
+    {
+        candidates.insert((*name).to_owned(), [".*".to_owned()].into());
+    }
+
     Defaults {
         env: candidates
             .into_iter()
@@ -134,4 +173,34 @@ fn may_hide_probe(text: &str) -> bool {
         || ["contextpath", "basepath", "enabledbydefault"]
             .iter()
             .any(|setting| text.contains(setting))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gateway_passes_the_client_on_unless_its_team_has_chosen_the_proxies() {
+        let project = Project::parse("{name: a, java: {}}").unwrap();
+        for (library, settings, expected) in [
+            ("server-4.2.3", "", Some("TRUSTEDPROXIES")),
+            ("server-4.3.0", "", Some("SERVER_WEBFLUX_TRUSTEDPROXIES")),
+            (
+                "server-webflux-5.1.1",
+                "",
+                Some("SERVER_WEBFLUX_TRUSTEDPROXIES"),
+            ),
+            ("server-mvc-4.3.0", "", Some("SERVER_WEBMVC_TRUSTEDPROXIES")),
+            ("server-4.3.0", "trusted-proxies: 10.*", None),
+        ] {
+            let library = format!("spring-cloud-gateway-{library}.jar");
+            let configuration = [(String::new(), settings.to_owned())].into();
+            let env = defaults(&project, &[&library], &configuration).env;
+
+            let mut names = env
+                .keys()
+                .filter_map(|name| name.strip_prefix("SPRING_CLOUD_GATEWAY_"));
+            assert_eq!(names.next(), expected, "{library}");
+        }
+    }
 }

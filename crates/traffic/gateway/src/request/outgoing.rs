@@ -1,17 +1,19 @@
 //! Serializes a client's request for an upstream.
 
 use std::io::Write as _;
+use std::net::IpAddr;
 
-use dujiang_routing::HeaderText;
 use dujiang_routing::affinity::AFFINITY_NAME;
 use dujiang_routing::discovery::HEADER_INTERFACES;
 use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::profile::Forwarding;
+use dujiang_routing::{HeaderText, Target};
 use dujiang_types::headers::{HEADER_CALLER, HEADER_HOP, HEADER_SERVICE};
+use dujiang_types::scope::{name_of, sibling_id};
 
 use super::context::{RequestContext, Route};
 use crate::message::payload::Payload;
-use crate::message::sanitize::{Origin, ValidRequest, line};
+use crate::message::sanitize::{FORWARDED_FOR, Origin, ValidRequest, line};
 
 /// The number of bytes that the gateway allocates at first for the request line and headers that it sends to an
 /// upstream.
@@ -151,11 +153,35 @@ fn origin(context: &RequestContext<'_>, request: &ValidRequest<'_>, route: &Rout
     let is_external = context.client.is_external();
     let is_reverse_proxy = route.profile().forwarding == Forwarding::ReverseProxy;
     Origin::Client {
-        address: context.address.ip().to_string(),
+        address: forwarded_client(context, request, route)
+            .unwrap_or(context.address.ip())
+            .to_string(),
         is_external,
         has_api_key: is_external && route.grant.is_some(),
         scheme: (is_external && is_reverse_proxy).then(|| context.scheme(request)),
         // A grant covers some paths only, and `X-Original-URL` could name another.
         is_strict: !is_reverse_proxy || route.grant.is_some(),
     }
+}
+
+/// The client on whose behalf an application calls another application of its environment.
+///
+/// The first address of the call's `X-Forwarded-For` is the address that a gateway has given to the caller, because
+/// proxies only append. Rate limits and the access log do not rely on a caller's word, and keep the peer's address.
+fn forwarded_client(
+    context: &RequestContext<'_>,
+    request: &ValidRequest<'_>,
+    route: &Route,
+) -> Option<IpAddr> {
+    let caller = context.client.application.get()?;
+    let callee = route.application()?.id.as_str();
+    if context.client.is_external()
+        || matches!(route.target, Target::Backend(_))
+        || sibling_id(caller, name_of(callee)) != callee
+    {
+        return None;
+    }
+
+    let chain = request.parts.headers.get(FORWARDED_FOR)?.to_str().ok()?;
+    chain.split(',').next()?.trim().parse().ok()
 }

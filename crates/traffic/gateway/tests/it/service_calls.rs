@@ -522,3 +522,74 @@ async fn oversized_grpc_message_ends_a_call_on_either_path() {
     let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
     LocalSet::new().run_until(bounded).await.unwrap();
 }
+
+#[tokio::test]
+async fn callee_learns_the_client_only_from_a_caller_in_its_environment() {
+    const OUTSIDER: &str = "front--abcdefghijkl";
+
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = Box::pin(async {
+        let services = Services::start(dir.path()).await;
+        let mut wider = table(2, services.instance);
+        let grant = Grant {
+            caller: OUTSIDER.to_owned(),
+            ..shop(&mut wider).grants[0].clone()
+        };
+        shop(&mut wider).grants.push(grant);
+        let front = wider.applications[&AppId::new("front").unwrap()].clone();
+        wider
+            .applications
+            .insert(AppId::new(OUTSIDER).unwrap(), front);
+        services.fixture.publish(wider).await;
+
+        // A write with an idempotency key passes the gateway.
+        for (header, is_meant_direct) in [("x-other", true), ("idempotency-key", false)] {
+            for (sent, expected) in [
+                ("198.51.100.9", "198.51.100.9"),
+                ("2001:db8::9, 127.0.0.1", "2001:db8::9"),
+                ("unknown", "127.0.0.1"),
+            ] {
+                let seen = loop {
+                    let request = services.client.post(&services.url).header(header, "1");
+                    let response = request
+                        .header("x-forwarded-for", sent)
+                        .send()
+                        .await
+                        .unwrap();
+                    if is_direct(response.headers()) == is_meant_direct {
+                        break response;
+                    }
+                };
+                assert_eq!(seen.headers()["x-forwarded-for"], expected, "{header}");
+            }
+        }
+
+        let identity = authority().identity(&format!("dc/a/application/{OUTSIDER}"));
+        let client = http_client(&identity, AllowedPeers::any())
+            .unwrap()
+            .build()
+            .unwrap();
+        for address in [
+            services.instance,
+            services.fixture.gateway().addresses().mesh,
+        ] {
+            let seen = loop {
+                let request = client
+                    .get(format!("https://{address}/"))
+                    .header("dujiang-service", "shop")
+                    .header("dujiang-caller", OUTSIDER)
+                    .header("dujiang-direct", "")
+                    .header("x-forwarded-for", "198.51.100.9");
+                // The callee's sidecar refuses the caller until it has the new table.
+                match request.send().await {
+                    Ok(response) if response.status() == 200 => break response,
+                    _ => {}
+                }
+            };
+            assert_eq!(seen.headers()["x-forwarded-for"], "127.0.0.1", "{address}");
+        }
+    });
+
+    let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
+    LocalSet::new().run_until(bounded).await.unwrap();
+}

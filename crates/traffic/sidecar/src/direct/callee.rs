@@ -1,14 +1,14 @@
 //! Authorizes, sanitizes and counts the direct calls that an instance receives. It trusts nothing but the caller's identity.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use dujiang_api::application::route::RouteLimits;
 use dujiang_pki::Peer;
@@ -22,6 +22,7 @@ use dujiang_types::headers::{
     HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_UNIT,
     HEADER_WRITTEN,
 };
+use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{Code, Problem, UnitId};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -41,6 +42,7 @@ use crate::context::Context;
 /// for that request.
 const DRAIN_WAIT: Duration = Duration::from_millis(100);
 const GRPC_CALLS_MAX: usize = 1_024;
+const FORWARDED_FOR: &str = "x-forwarded-for";
 
 pub(crate) struct Callee {
     context: Arc<Context>,
@@ -97,6 +99,7 @@ impl Callee {
             .headers
             .get(header::UPGRADE)
             .is_some_and(|protocol| protocol == UPGRADE_GRPC);
+        let client = first_forwarded(&head.headers);
         remove_headers(&mut head.headers, is_reserved);
         if service != self.context.name || needs_gateway(head) {
             return None;
@@ -127,16 +130,21 @@ impl Callee {
             return None;
         }
 
-        let address = head
+        let peer = head
             .extensions
             .get::<ClientAddr>()
             .map_or(Ipv4Addr::LOCALHOST.into(), |client| client.0);
+        let own = &self.context.name;
+        let address = match client {
+            Some(client) if sibling_id(caller.id, name_of(own)) == *own => client,
+            _ => peer,
+        };
         let headers = &mut head.headers;
         headers.insert(header::HOST, self.context.authority.clone());
         headers.insert(HEADER_SERVICE, service);
         headers.insert(HEADER_CALLER, HeaderValue::from_str(caller.id).ok()?);
         headers.insert(
-            "x-forwarded-for",
+            FORWARDED_FOR,
             HeaderValue::try_from(address.to_string()).ok()?,
         );
 
@@ -196,6 +204,13 @@ impl Callee {
                 && (is_idle || matches!(router.unit(unit), Some((_, Mode::Forward))))
         })
     }
+}
+
+/// The client that a call names, which counts only for a caller in the same environment. The first address is the
+/// address that a gateway has given to the caller, because proxies only append.
+fn first_forwarded(headers: &HeaderMap) -> Option<IpAddr> {
+    let chain = headers.get(FORWARDED_FOR)?.to_str().ok()?;
+    chain.split(',').next()?.trim().parse().ok()
 }
 
 /// Whether the header `name` must be removed from a direct call, because only the platform may set it: the unit, epoch
