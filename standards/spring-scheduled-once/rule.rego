@@ -1,7 +1,24 @@
 package standard
 
-violations contains {"message": "a @Scheduled method runs in every instance of every data center", "line": method.line} if {
-	not input.is_singleton
+# A build host of the previous version does not supply `processes`, and leaves the verdict to the promotion.
+repeating contains process if {
+	not input.is_idempotent
+	some process in object.get(input, "processes", [])
+}
+
+violations contains {"message": message, "line": method.line} if {
+	some process in repeating
 	some method in input.methods
 	not method.has_lock
+	message := concat("", [
+		object.get(method, "name", "a method"),
+		" is @Scheduled without a lock, and would run in every instance of the process ", process.name,
+		"; to run it once, add `", process.singleton, "` to dujiang.yaml",
+	])
+}
+
+violations contains {"message": concat("", ["cannot be searched for @Scheduled methods: ", cause]), "not_examined": true} if {
+	count(repeating) > 0
+	cause := object.get(input, "unreadable", "")
+	cause != ""
 }

@@ -1,5 +1,6 @@
-version: 1
-level: may
+version: 2
+level: must
+enforcement: enforce
 category: resilience
 scope: ScheduledMethods
 title:
@@ -9,5 +10,5 @@ rationale:
   en: With one instance in each of three data centers, a method that charges a fee charges it three times.
   zh: 三个数据中心各有一个实例时，扣费方法会扣费三次。
 remedy:
-  en: "If the method must run once, set `singleton: true` in dujiang.yaml, use a process with a `schedule`, or take a database lock with @SchedulerLock."
-  zh: "若该方法只能执行一次，请在 dujiang.yaml 中设置 `singleton: true`，或改用带 `schedule` 的进程，或用 @SchedulerLock 获取数据库锁。"
+  en: "Make the process a singleton, or take a lock with ShedLock's @SchedulerLock. If repeated runs do no harm, add `idempotent_timers: true` to dujiang.yaml instead."
+  zh: "请把该进程设为单例，或用 ShedLock 的 @SchedulerLock 加锁。若重复执行没有害处，可改为在 dujiang.yaml 中添加 `idempotent_timers: true`。"

@@ -12,6 +12,7 @@ mod metered;
 mod package;
 pub mod registry;
 mod scripts;
+mod timers;
 
 pub use digest::{sha256, sha256_of_file};
 pub use error::{ArtifactError, JunitError};
@@ -23,3 +24,4 @@ pub use metadata::{BuildOutputs, Metadata, digest_of_inputs};
 pub use package::{
     PACKAGE_BYTES_MAX, contains, extract, flush, pack, pack_source, read_metadata, unpack, validate,
 };
+pub use timers::{ScheduledMethod, Scheduler, TIMERS_FILE, Timers, find_timers};

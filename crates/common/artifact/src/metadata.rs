@@ -20,6 +20,7 @@ use crate::digest::{sha256, sha256_of_file};
 use crate::error::{ArtifactError, file_error};
 use crate::files::{check_inside, expand, is_dependency, list_files, read_text, read_verbatim};
 use crate::junit::summarize_tests;
+use crate::timers::{TIMERS_FILE, find_timers};
 use crate::{libraries, scripts};
 
 const PROVENANCE_FILE: &str = "provenance.json";
@@ -164,6 +165,11 @@ impl Metadata {
             !is_dependency(name) && !path.is_symlink() && !path.is_dir()
         });
         scripts::check(dir, project, &packaged)?;
+
+        // The project file can configure a scheduler through a variable.
+        let searched = packaged.iter().map(String::as_str).chain([PROJECT_FILE]);
+        files.extend(find_timers(dir, searched).map(|timers| (TIMERS_FILE.to_owned(), timers)));
+
         if project.image.is_some() {
             let inline: Result<BTreeMap<_, _>, _> = packaged
                 .iter()

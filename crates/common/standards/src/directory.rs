@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use dujiang_artifact::{TIMERS_FILE, find_timers};
 use dujiang_release::openapi::bundle;
 use dujiang_sbom::osv::Database;
 use dujiang_sbom::{ReadError, cyclonedx, jar};
@@ -174,7 +175,9 @@ pub fn read_advisories(dir: &Path) -> Result<Database, DirectoryError> {
 /// Reads the files of a project that standards can check, such as migrations, manifests and OpenAPI documents.
 pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
     let mut exports = Vec::new();
+    let mut paths = Vec::new();
     let mut files = read_files(dir, |path| {
+        paths.push(path.to_owned());
         if is_nacos_archive(path) {
             exports.push(path.to_owned());
         }
@@ -193,6 +196,8 @@ pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
         files.extend(read_nacos_export(&dir.join(&path), &path)?);
     }
     files.retain(|path, text| is_worth_checking(path, text));
+    let timers = find_timers(dir, paths.iter().map(String::as_str));
+    files.extend(timers.map(|timers| (TIMERS_FILE.to_owned(), timers)));
 
     for (path, text) in &mut files {
         if FileKind::of(path) == Some(FileKind::OpenApi) {

@@ -9,8 +9,8 @@ use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use serde_json::{Value, json};
 
+use crate::spring;
 use crate::subject::Subject;
-use crate::{scheduled, spring};
 
 /// The maximum length of a data id with its placeholders replaced. Nacos allows no longer data id.
 const DATA_ID_LEN_MAX: usize = 255;
@@ -18,8 +18,8 @@ const DATA_ID_LEN_MAX: usize = 255;
 /// The values of Spring properties by normalized name. The items of a list are joined with commas.
 type Settings = BTreeMap<String, String>;
 
-/// Completes the facts that depend on several files: which profiles are active, which imports have been examined, and
-/// whether scheduled methods run in a singleton. Adds a subject for each Spring application's variables and arguments.
+/// Completes the facts that depend on several files: which profiles are active, and which imports have been examined.
+/// Adds a subject for each Spring application's variables and arguments.
 pub(crate) fn resolve(subjects: &mut Vec<Subject>) {
     let applications: Vec<Subject> = subjects
         .iter()
@@ -35,7 +35,7 @@ pub(crate) fn resolve(subjects: &mut Vec<Subject>) {
         };
         if facts["data_id"].is_string() {
             exported.push(facts);
-        } else if [spring::KIND, scheduled::KIND].contains(&subject.kind.as_str()) {
+        } else if subject.kind == spring::KIND {
             let module = path.split_once("src/").unwrap_or_default().0;
             modules.entry(module.to_owned()).or_default().push(facts);
         }
@@ -57,11 +57,9 @@ pub(crate) fn resolve(subjects: &mut Vec<Subject>) {
                 || settings.get("spring.application.name") == Some(&application.name)
                 || module.rsplit('/').nth(1) == Some(&application.name)
         });
-        let mut is_singleton = false;
         if let Some(application) = application
             && let Ok(facts) = &application.facts
         {
-            is_singleton = facts["spec"]["singleton"] == true;
             let environment = spring::of_environment(&facts["spec"]);
             settings.extend(settings_of(&environment));
 
@@ -77,12 +75,8 @@ pub(crate) fn resolve(subjects: &mut Vec<Subject>) {
 
         let profiles = active_profiles(&settings);
         for facts in files {
-            if facts["methods"].is_array() {
-                facts["is_singleton"] = is_singleton.into();
-            } else {
-                activate(facts, &profiles);
-                follow_imports(facts, &settings, &data_ids);
-            }
+            activate(facts, &profiles);
+            follow_imports(facts, &settings, &data_ids);
         }
         all_profiles.extend(profiles);
     }

@@ -12,6 +12,8 @@ use crate::kinds::StandardSpec;
 use crate::project_context::ProjectContext;
 use crate::rulebook::Rulebook;
 use crate::sql::Constraints;
+use crate::subject::SCHEDULER;
+use crate::timers;
 
 /// Tests a standard, and returns one message for each invalid field or, if the fields are valid, for each example that
 /// does not pass or fail as its name says.
@@ -77,6 +79,9 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             &options,
             &mut Constraints::default(),
         );
+        if standard.scope == SCHEDULER {
+            timers::resolve(&mut subjects);
+        }
         match_advisories(&mut subjects, &advisories);
         // An example tests only the rule, so it may lack facts that the rule does not read.
         for subject in &mut subjects {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::unit::migration::Migration;
+use dujiang_artifact::TIMERS_FILE;
 use dujiang_release::applications;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, ParseError, Project, initial_spec, with_fields};
@@ -19,7 +20,7 @@ use crate::input_error::{InputError, invalid_yaml};
 use crate::project_context::{ProjectContext, directory_of, is_sbom};
 use crate::sql::Constraints;
 use crate::subject::{PROMOTION, Source, Subject};
-use crate::{dependencies, effective_config, flyway, resources, scheduled, spring};
+use crate::{dependencies, effective_config, flyway, resources, scheduled, spring, timers};
 
 /// Context for checking a project's files, which the files themselves do not contain.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -57,6 +58,8 @@ pub(crate) enum FileKind {
     NacosDocument,
     /// Java or Kotlin code, which is searched for scheduled methods.
     JavaSource,
+    /// What the search of a program's code for timers has found.
+    Timers,
     /// The facts of a promotion, in an example of a standard. No file of a project has this kind.
     Promotion,
     /// Any other YAML file. The file is checked only if it contains platform resources.
@@ -83,6 +86,7 @@ impl FileKind {
         let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
         match (stem, extension.to_ascii_lowercase().as_str()) {
             _ if name == PROJECT_FILE => Some(Self::Project),
+            _ if path == TIMERS_FILE => Some(Self::Timers),
             _ if name == PROCFILE => Some(Self::Procfile),
             _ if is_source && jar::is_archive(name) && dir != Some("wrapper") => {
                 Some(Self::Archive)
@@ -160,6 +164,7 @@ pub fn subjects_of_files(
 ) -> Vec<Subject> {
     let mut subjects = parse_files(files, options);
     effective_config::resolve(&mut subjects);
+    timers::resolve(&mut subjects);
     subjects
 }
 
@@ -275,6 +280,7 @@ pub(crate) fn subjects_of_file(
             let subject = |facts| Subject::new(scheduled::KIND, name, Ok(facts));
             Ok(scheduled::facts(text).map(subject).into_iter().collect())
         }
+        FileKind::Timers => timers::subjects(name, text),
         FileKind::Spring | FileKind::Yaml | FileKind::Json => resources::of_file(&source(false)),
     };
 
@@ -288,7 +294,10 @@ pub(crate) fn subjects_of_file(
         subject.zone = label
             .or_else(|| options.zone.clone())
             .unwrap_or_else(|| subject.zone.clone());
-        subject.file = Some(path.to_owned());
+        // A timer's subject names the file that has the timer.
+        if kind != FileKind::Timers || subject.file.is_none() {
+            subject.file = Some(path.to_owned());
+        }
         subject.owner_scope = options.environment.clone().unwrap_or_default();
     }
 
@@ -349,6 +358,7 @@ fn project(
             facts: Ok(facts), ..
         }) = subjects.last_mut()
         {
+            timers::declare(facts, name, directory_of(path), &project);
             if has_procfile_command {
                 facts["command_file"] = procfile_path.as_str().into();
             }

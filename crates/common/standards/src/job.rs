@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::application::ApplicationSpec;
 use dujiang_api::unit::migration::MigrationSetSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_sbom::osv::Database;
@@ -11,12 +10,12 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::dependencies::match_advisories;
-use crate::effective_config;
 use crate::examples::test_examples;
 use crate::files::{SourceOptions, parse_files};
 use crate::kinds::StandardSpec;
 use crate::rulebook::{Finding, Report, Rulebook};
 use crate::subject::{PROMOTION, Subject};
+use crate::{effective_config, timers};
 
 /// The maximum size of a resource's spec, as JSON, that the group's rules may check outside the sandbox.
 const PLAIN_SPEC_BYTES_MAX: usize = 16 << 10;
@@ -109,7 +108,7 @@ impl Input {
             && document.spec.to_string().len() <= PLAIN_SPEC_BYTES_MAX
     }
 
-    fn subjects(&self, has_resource: bool) -> Vec<Subject> {
+    fn subjects(&self) -> Vec<Subject> {
         let mut subjects = match &self.content {
             Content::Resource {
                 document,
@@ -124,11 +123,7 @@ impl Input {
                     })
                     .collect()
             }
-            Content::Files { files, options } => {
-                let mut subjects = parse_files(files, options);
-                subjects.retain(|subject| !has_resource || subject.kind != ApplicationSpec::KIND);
-                subjects
-            }
+            Content::Files { files, options } => parse_files(files, options),
             Content::Promotion { name, zone, facts } => vec![Subject {
                 zone: zone.clone(),
                 ..Subject::new(PROMOTION, name, Ok(facts.clone()))
@@ -174,11 +169,12 @@ impl Job {
                 let has_resource = inputs
                     .iter()
                     .any(|input| matches!(input.content, Content::Resource { .. }));
-                let mut subjects: Vec<Subject> = inputs
-                    .iter()
-                    .flat_map(|input| input.subjects(has_resource))
-                    .collect();
+                let mut subjects: Vec<Subject> = inputs.iter().flat_map(Input::subjects).collect();
+                if has_resource {
+                    timers::replace_described_applications(&mut subjects);
+                }
                 effective_config::resolve(&mut subjects);
+                timers::resolve(&mut subjects);
                 match_advisories(&mut subjects, advisories);
                 rulebook.check(&subjects, *now)
             }

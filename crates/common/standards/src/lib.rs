@@ -33,6 +33,7 @@ pub mod scorecard;
 mod spring;
 mod sql;
 mod subject;
+mod timers;
 
 pub use advisories::AdvisorySetSpec;
 pub use dependencies::{DEPENDENCY_KINDS, match_advisories};

@@ -32,13 +32,16 @@ pub const RESOURCE_KINDS: [(&str, &str); 13] = [
 ];
 /// The kind of the subject that describes a release as it enters a stage.
 pub(crate) const PROMOTION: &str = "Promotion";
+/// The kind of the subject for one use of a scheduler, in a command or in the program's code.
+pub(crate) const SCHEDULER: &str = "Scheduler";
 /// The kinds of subject that come from a release or its source files. Together with the resource kinds, these are the
 /// possible scopes of a standard.
-pub(crate) const SOURCE_KINDS: [&str; 8] = [
+pub(crate) const SOURCE_KINDS: [&str; 9] = [
     "Migration",
     "OpenApi",
     spring::KIND,
     scheduled::KIND,
+    SCHEDULER,
     "Sbom",
     "Licenses",
     "Vulnerabilities",

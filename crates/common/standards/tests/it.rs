@@ -2,6 +2,8 @@
 
 mod services;
 mod sources;
+#[cfg(test)]
+mod timers;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -101,8 +103,6 @@ fn templates_examples_and_applications_comply() {
             report
                 .findings
                 .iter()
-                // The outbox of the Spring Cloud example is meant to run in every instance.
-                .filter(|finding| finding.standard != "spring-scheduled-once")
                 // Only a build of an example lists all of its libraries.
                 .filter(|finding| finding.kind != "Sbom" || !finding.not_examined)
                 .map(ToString::to_string)
@@ -330,29 +330,6 @@ fn import_is_examined_only_with_its_document() {
 
     assert_eq!(gaps("shop.yml"), (0, 0));
     assert_eq!(gaps("other.yml"), (4, 1));
-}
-
-#[test]
-fn warns_of_a_scheduled_method_outside_a_singleton() {
-    const METHOD: &str = "@Scheduled(fixedRate = 10)\nvoid charge() {}";
-
-    for (setting, before, is_reported) in [
-        ("", "", true),
-        ("singleton: true", "", false),
-        ("", "// ", false),
-        ("", "@SchedulerLock(name = \"a\")\n", false),
-        ("", "@SchedulerLock(name = \"a\")\nvoid other() {}\n", true),
-    ] {
-        let found = verdict(&[
-            ("dujiang.yaml", &format!("{PROJECT}{setting}")),
-            ("src/main/java/Fees.java", &format!("{before}{METHOD}")),
-        ]);
-        assert_eq!(
-            found.contains("spring-scheduled-once"),
-            is_reported,
-            "{setting}{before}"
-        );
-    }
 }
 
 /// The verdict on a migration that follows the `earlier` migrations. The migration has version 10, which as text would
