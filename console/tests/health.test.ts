@@ -1,7 +1,7 @@
 /** Tests the derived state of instances, databases and data centers. */
 import { expect, test } from 'vitest';
 import type { Application, ApplicationStatus, InstanceReport } from '../src/api/generated';
-import { applicationNames, changedKeys, listInstances, rolloutOf } from '../src/model/application';
+import { applicationNames, changedKeys, faultsOf, listInstances, rolloutOf } from '../src/model/application';
 import { databaseAddress, databaseProblem, databaseTone, listDatabases } from '../src/model/database';
 import { dataCenterState, routingPropagation } from '../src/model/datacenter';
 import { testResource, testStatus, testUnit } from './fixtures';
@@ -50,6 +50,12 @@ test('separates the cause of a failed rollout from its log lines, and ignores an
   const conditions = [{ type: 'Updated', status: 'False' as const, reason: 'shop-32 exited\none\ntwo', since: '' }];
   expect(rolloutOf(application('shop', 1, { conditions }))).toMatchObject({ state: 'failed', cause: 'shop-32 exited', logs: 'one\ntwo' });
   expect(rolloutOf(application('shop', 1, { conditions, observed_generation: 0 }))).toMatchObject({ state: 'progressing', cause: '' });
+});
+
+test('tells the faults of instances from the rollout', () => {
+  const condition = (type: string) => ({ type, status: 'False' as const, reason: 'why', since: '' });
+  const faults = faultsOf(application('shop', 1, { conditions: ['Updated', 'Stable', 'Writable'].map(condition) }));
+  expect(faults.map(({ type }) => type)).toEqual(['Stable', 'Writable']);
 });
 
 test('lists the keys that a configuration version changed', () => {

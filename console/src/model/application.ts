@@ -109,6 +109,12 @@ export function rolloutOf({ metadata, status }: Application) {
   return { state, cause, logs: lines.join('\n'), since: condition?.since };
 }
 
+/** The conditions that an application has only during a crash loop, or after its program has tried to write a read-only path. */
+export function faultsOf({ status }: Application) {
+  const conditions = status.conditions ?? [];
+  return conditions.flatMap(({ type, reason }) => (type === 'Stable' || type === 'Writable' ? [{ type, reason } as const] : []));
+}
+
 /** The keys that a configuration version added, changed or removed; `null` if its predecessor is no longer kept. */
 export function changedKeys(history: ConfigVersion[], version: number): string[] | null {
   const valuesOf = (number: number) => {

@@ -1,8 +1,8 @@
-<!-- The progress of an application's rollout, or the cause of its failure with the last log lines. -->
+<!-- The progress of an application's rollout, or the cause of its failure with the last log lines; and the faults of its instances. -->
 <script lang="ts">
   import type { Application } from '../../api/generated';
   import { serverText, t } from '../../i18n/index.svelte';
-  import { ROLLOUT_TONES, rolloutOf, singletonOf } from '../../model/application';
+  import { faultsOf, ROLLOUT_TONES, rolloutOf, singletonOf } from '../../model/application';
   import { formatTime } from '../../model/format';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -19,6 +19,12 @@
     <StatusLabel tone={ROLLOUT_TONES[state]}>{t().rollout.states[state]}</StatusLabel>
     <span>{serverText(cause)}</span>
   </p>
+  {#each faultsOf(application) as { type, reason } (type)}
+    <p class="toolbar">
+      <StatusLabel tone={type === 'Stable' ? 'critical' : 'warning'}>{t().rollout.faults[type]}</StatusLabel>
+      <span>{serverText(reason)}</span>
+    </p>
+  {/each}
   {#if singleton}
     <p class="toolbar">
       <StatusLabel tone={singleton.ready ? 'ok' : 'critical'}>{t().rollout.singleton} · {t().instances.states[singleton.ready ? 'ready' : 'unready']}</StatusLabel>

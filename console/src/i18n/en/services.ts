@@ -71,6 +71,7 @@ export const messages = {
     singleton: 'Singleton',
     title: 'Rollout',
     states: { complete: 'Rollout complete', progressing: 'Rollout in progress', failed: 'Rollout failed' },
+    faults: { Stable: 'Crash loop', Writable: 'Refused writes' },
   },
   config: {
     history: 'Configuration history',

@@ -71,6 +71,7 @@ export const messages = {
     singleton: '单例进程',
     title: '滚动更新',
     states: { complete: '更新完成', progressing: '更新中', failed: '更新失败' },
+    faults: { Stable: '反复崩溃', Writable: '写入被拒绝' },
   },
   config: {
     history: '配置历史',

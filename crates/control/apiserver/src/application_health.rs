@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dujiang_api::application::Application;
 use dujiang_api::application::instances::UPDATED;
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::protocol::report::InstanceReport;
+use dujiang_api::protocol::report::{InstanceReport, STABLE};
 use dujiang_api::status::{ApplicationState, ApplicationView};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::{DcId, HostId};
@@ -25,9 +25,13 @@ impl Instance<'_> {
         self.report.is_some_and(|report| report.ready)
     }
 
-    /// Why the instance has exited or cannot start.
+    fn is_healthy(&self) -> bool {
+        self.report.is_some_and(InstanceReport::is_healthy)
+    }
+
+    /// Why the instance has exited, cannot start or keeps crashing.
     fn failure(&self) -> Option<&str> {
-        self.report?.failure.as_deref()
+        self.report?.fault()
     }
 }
 
@@ -85,7 +89,7 @@ pub(crate) fn view<'a>(
         scope: application.scope().clone(),
         dev_test: circumstances.is_dev_test,
         state,
-        ready: instances.iter().filter(|one| one.is_ready()).count(),
+        ready: instances.iter().filter(|one| one.is_healthy()).count(),
         desired: instances.len(),
         detail,
     })
@@ -106,7 +110,10 @@ fn judge(
     let rollout_failure = rollout
         .filter(|condition| condition.status == ConditionStatus::False)
         .and_then(|condition| condition.reason.lines().next());
+    // The condition of a crash loop also names the process.
+    let crash_loop = dujiang_control_core::conditions::find(&status.conditions, STABLE);
     let failure = instances.iter().find_map(Instance::failure);
+    let failure = failure.map(|cause| crash_loop.map_or(cause, |condition| &condition.reason));
 
     // Ready workers answer no request. An application with neither kind of process runs only scheduled commands.
     let has_web = !application.spec.command.is_empty();
@@ -216,12 +223,15 @@ mod tests {
         let up = &report(true, None);
         let pending = &report(false, None);
         let crashed = &report(false, Some("exited with status 1"));
+        let mut between_crashes = up.clone();
+        between_crashes["crash_loop"] = "exited with status 1".into();
         let silent = &Value::Null;
         let long_ago = "2026-01-05T08:00:00Z";
 
         for (rollout, reports, expected) in [
             (("True", long_ago), [up, up], Ready),
             (("True", long_ago), [up, crashed], Reduced),
+            (("True", long_ago), [up, &between_crashes], Reduced),
             (("True", long_ago), [up, silent], Reduced),
             (("True", long_ago), [silent, up], Ready),
             (("False", NOW), [up, up], RolloutFailed),

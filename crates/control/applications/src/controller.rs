@@ -25,8 +25,8 @@ use dujiang_types::DcId;
 use dujiang_types::shadow::is_shadow;
 use jiff::Timestamp;
 
-use crate::canary;
 use crate::rollout::{self, HostState};
+use crate::{canary, instance_faults};
 
 /// The delay between a host's report and the next rollout pass, so that one pass handles all reports within this time.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
@@ -80,12 +80,26 @@ impl Controller for Rollouts {
             && let Some(agent) = cluster.observed().agents.get(host)
         {
             for (instance, report) in &agent.report.instances {
-                if report.settings_failure.is_some()
+                if (report.settings_failure.is_some() || instance_faults::is_faulty(report))
                     && let Some((application, _)) = instance.rsplit_once('-')
                 {
                     lock(&self.waiting).insert(application.to_owned());
                 }
             }
+        }
+
+        let changed = event.changed::<ApplicationSpec>().and_then(|id| {
+            let cache = cluster.unguarded_snapshot();
+            cache
+                .get::<ApplicationSpec>(id)
+                .map(instance_faults::has_crash_loop)
+        });
+        let previous = event.previous::<ApplicationSpec>();
+        if event.is_resync()
+            || changed == Some(true)
+            || previous.is_some_and(instance_faults::has_crash_loop)
+        {
+            instance_faults::publish(cluster);
         }
 
         match event {
@@ -126,7 +140,14 @@ impl Controller for Rollouts {
 
         // The endpoints of Pods also change outside a rollout.
         let has_canary = wanted.is_some() || stored.status.canary.is_some();
-        if is_settled(stored, &hosts) && !has_canary && stored.spec.image.is_none() {
+        let faults = instance_faults::of(stored, &hosts, cluster.now());
+        let has_faults = !faults.is_empty()
+            || stored
+                .status
+                .conditions
+                .iter()
+                .any(instance_faults::is_fault);
+        if is_settled(stored, &hosts) && !has_canary && !has_faults && stored.spec.image.is_none() {
             return Ok(Action::Done);
         }
 
@@ -142,6 +163,9 @@ impl Controller for Rollouts {
             hosts.contains_key(dc)
         });
         application.status = self.next_status(cluster, &application, &hosts).await?;
+        let all = &mut application.status.conditions;
+        all.retain(|condition| !instance_faults::is_fault(condition));
+        all.extend(faults);
         rollout::update_endpoints(&mut application.status, &hosts);
         if application.spec.image.is_some() {
             rollout::update_member_addresses(&mut application.status, &hosts);

@@ -10,6 +10,7 @@ mod documents;
 mod domains;
 mod exec;
 mod handlers;
+mod instance_faults;
 mod keys;
 mod restart;
 mod rollout;

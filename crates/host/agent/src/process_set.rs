@@ -9,7 +9,7 @@ use dujiang_api::application::member_set::MemberReport;
 use dujiang_api::application::process::WORKER_MIN_READY;
 use dujiang_api::protocol::report::InstanceReport;
 use dujiang_service::process::{Process, ProcessSupervisor, Spec};
-use dujiang_service::sandbox::{read_isolation, read_written_files};
+use dujiang_service::sandbox::{read_isolation, read_refused_writes};
 use dujiang_types::tolerant;
 use futures_util::future::join_all;
 
@@ -129,6 +129,9 @@ impl ProcessSet {
                 status.note.clone_from(&member.health.reason);
             }
 
+            let exception = status.exception.filter(|_| process.revision > 0);
+            let cause = |exit| InstanceReport::cause(exit, exception.as_deref());
+
             InstanceReport {
                 address: process.address,
                 ready: status.ready,
@@ -137,13 +140,14 @@ impl ProcessSet {
                 note: status.note,
                 revision: process.revision,
                 waiting: false,
-                failure: status.failure,
+                failure: status.failure.map(cause),
+                crash_loop: status.crash_loop.map(cause),
                 log_tail: None,
                 database_clients: None,
                 settings_failure: None,
                 member,
-                written_files: if process.revision > 0 {
-                    read_written_files(&process.spec.record)
+                refused_writes: if process.revision > 0 {
+                    read_refused_writes(&process.spec.record)
                 } else {
                     Vec::new()
                 },

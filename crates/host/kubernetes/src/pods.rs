@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dujiang_api::protocol::report::InstanceReport;
+use dujiang_service::process::{Exits, last_exception};
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::core::{NotUsed, Object};
 
@@ -87,11 +89,12 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         revision,
         waiting: false,
         failure: None,
+        crash_loop: None,
         log_tail: None,
         isolation: None,
         database_clients: None,
         settings_failure: None,
-        written_files: Vec::new(),
+        refused_writes: Vec::new(),
         member: None,
     }
 }
@@ -130,6 +133,9 @@ pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
         .into_iter()
         .chain(containers(pod))
         .find_map(failure);
+    if cause_of_exit(pod).is_some_and(|container| is_in_crash_loop(container, Timestamp::now())) {
+        report.crash_loop.clone_from(&report.failure);
+    }
 
     // A container can exit before its log is copied.
     report.log_tail = cause_of_exit(pod).and_then(last_exit).map(|exit| {
@@ -205,12 +211,33 @@ fn last_exit(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
         .find_map(|state| state.terminated.as_ref())
 }
 
+/// Whether a container keeps exiting. Kubernetes records only the last run, and not when that run became ready, so
+/// the whole run counts.
+fn is_in_crash_loop(container: &ContainerStatus, now: Timestamp) -> bool {
+    let Some(exit) = last_exit(container) else {
+        return false;
+    };
+
+    let times = exit.started_at.as_ref().zip(exit.finished_at.as_ref());
+    let lasted = times.map_or_default(|(start, end)| end.0.duration_since(start.0).unsigned_abs());
+    let running_for = container.state.as_ref().and_then(|state| {
+        let start = state.running.as_ref()?.started_at.as_ref()?;
+        Some(now.duration_since(start.0).unsigned_abs())
+    });
+
+    // The count of restarts includes an exit only when the next run has begun.
+    let count = container.restart_count.unsigned_abs() + u32::from(running_for.is_none());
+    Exits::new(count, lasted).is_loop(running_for)
+}
+
 /// Why a container last exited, or why it cannot start. `None` if the container has never exited, and is running or
 /// starting normally.
 fn failure(container: &ContainerStatus) -> Option<String> {
     if let Some(exit) = last_exit(container) {
         let reason = exit.reason.as_deref().unwrap_or_default();
-        return Some(format!("exited with status {} ({reason})", exit.exit_code));
+        let exception = exit.message.as_deref().and_then(last_exception);
+        let exit = format!("exited with status {} ({reason})", exit.exit_code);
+        return Some(InstanceReport::cause(exit, exception.as_deref()));
     }
 
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
@@ -251,6 +278,28 @@ mod tests {
             failure(crashing).unwrap(),
             "exited with status 137 (OOMKilled)"
         );
+    }
+
+    #[test]
+    fn reports_a_crash_loop_with_its_exception() {
+        let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        let recovered = json!({"running": {"startedAt": "2026-01-05T10:01:00Z"}});
+        let cause = "exited with status 1 (Error); last exception: KeyError: 'a'";
+
+        for (restarts, state, expected) in [
+            (1, &waiting, None),
+            (2, &waiting, Some(cause)),
+            (3, &recovered, None),
+        ] {
+            let exit = json!({"exitCode": 1, "reason": "Error", "message": "  File \"a.py\", line 1\nKeyError: 'a'\n",
+                "startedAt": "2026-01-05T10:00:00Z", "finishedAt": "2026-01-05T10:00:08Z"});
+            let status = json!({"restartCount": restarts, "state": state, "lastState": {"terminated": exit}});
+            let pod =
+                json!({"metadata": {}, "spec": {}, "status": {"containerStatuses": [status]}});
+
+            let report = report(&serde_json::from_value(pod).unwrap(), 1);
+            assert_eq!(report.crash_loop.as_deref(), expected, "{restarts}");
+        }
     }
 
     #[test]

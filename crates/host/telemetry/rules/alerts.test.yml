@@ -671,6 +671,20 @@ tests:
               summary: "The cache of b has no in-sync replica in another data center"
               runbook_url: docs/runbooks/applications.md#cachenotreplicated
 
+  - name: a process in a crash loop
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_application_crash_looping{application="a",dc="a"}', values: "1x10" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: ApplicationCrashLooping }
+      - eval_time: 7m
+        alertname: ApplicationCrashLooping
+        exp_alerts:
+          - exp_labels: { severity: warning, application: a }
+            exp_annotations:
+              summary: "A process of a keeps crashing"
+              runbook_url: docs/runbooks/applications.md#applicationcrashlooping
+
   - name: applications without a host
     interval: 1m
     input_series:

@@ -734,6 +734,13 @@ groups:
         annotations:
           summary: "Applications without enough suitable hosts: {{ $value }}"
           runbook_url: docs/runbooks/applications.md#applicationunplaced
+      - alert: ApplicationCrashLooping
+        expr: group by (application) (dujiang_control_application_crash_looping == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A process of {{ $labels.application }} keeps crashing"
+          runbook_url: docs/runbooks/applications.md#applicationcrashlooping
       - alert: TargetDown
         expr: |
           max by (dc, host, job, instance, process, revision, application, unit, dujiang_owner) (up{job!~"datacenters|etcd"} == 0)

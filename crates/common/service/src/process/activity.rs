@@ -53,6 +53,33 @@ pub(super) fn activity_of(root: i32, scope: Scope) -> Activity {
     }
 }
 
+/// The processes of the program that `root` runs: the descendants of a sidecar, or `root` itself if it has none.
+pub(super) fn program_of(root: i32) -> Vec<i32> {
+    let mut tree = vec![root];
+    let mut threads_left = THREADS_MAX;
+    let mut next = 0;
+
+    while let Some(&pid) = tree.get(next) {
+        let threads = threads_of(pid, threads_left);
+        threads_left -= threads.len();
+        tree.extend(threads.iter().flat_map(|thread| children_of_thread(thread)));
+        next += 1;
+    }
+
+    tree.truncate(THREADS_MAX);
+    if tree.len() > 1 {
+        tree.remove(0);
+    }
+    tree
+}
+
+/// Whether a thread of these processes runs, waits for a CPU or waits for a disk.
+pub(super) fn has_busy_thread(pids: &[i32]) -> bool {
+    let threads = pids.iter().flat_map(|pid| threads_of(*pid, THREADS_MAX));
+    let mut states = threads.take(THREADS_MAX).map(|thread| state_of(&thread));
+    states.any(|state| matches!(state, Some('R' | 'D')))
+}
+
 /// Whether a signal such as `SIGSTOP` has stopped this one process. A process under a debugger does not count.
 pub fn is_stopped(pid: i32) -> bool {
     state_of(Path::new(&format!("/proc/{pid}"))) == Some('T')

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use super::exception::{is_frame, is_span, last_exception};
 use crate::files;
 use crate::sync::lock;
 
@@ -27,21 +28,38 @@ fn predecessor(path: &Path) -> PathBuf {
 
 /// Returns the last six lines of a log file, and at most 2 KiB; empty if the file is unreadable.
 ///
-/// Trace spans and the frames of Java's stack traces are left out. A program writes both when it exits, and they would hide
-/// the cause of the exit.
+/// Trace spans and stack frames are left out. A program writes both when it exits, and they would hide the cause of the
+/// exit.
 pub fn tail(path: &Path) -> String {
-    let mut bytes = vec![0; 64 << 10];
-    let length = File::open(path)
-        .and_then(|file| file.read_at(&mut bytes, file.metadata()?.len().saturating_sub(64 << 10)))
-        .unwrap_or(0);
-    let text = String::from_utf8_lossy(&bytes[..length]);
+    let text = read_end(path, 0, 64 << 10);
     let lines: Vec<&str> = text
         .lines()
-        .filter(|line| !line.contains("\"span_kind\":") && !line.starts_with("\tat "))
+        .filter(|line| !is_span(line) && !is_frame(line))
         .collect();
 
     let mut tail = lines[lines.len().saturating_sub(6)..].join("\n");
     tail.split_off(tail.ceil_char_boundary(tail.len().saturating_sub(2 << 10)))
+}
+
+/// The exception with which a log ends, in the part after `offset`.
+pub(super) fn exception_after(path: &Path, offset: u64) -> Option<String> {
+    last_exception(&read_end(path, offset, 256 << 10))
+}
+
+/// The last `bytes_max` bytes of a log, without the bytes before `offset`; empty if the file is unreadable.
+fn read_end(path: &Path, offset: u64, bytes_max: usize) -> String {
+    let mut bytes = vec![0; bytes_max];
+    let read = File::open(path).and_then(|file| {
+        let length = file.metadata()?.len();
+        // A log that is shorter than `offset` has been rotated.
+        let offset = if offset <= length { offset } else { 0 };
+        file.read_at(
+            &mut bytes,
+            offset.max(length.saturating_sub(bytes_max as u64)),
+        )
+    });
+
+    String::from_utf8_lossy(&bytes[..read.unwrap_or(0)]).into_owned()
 }
 
 /// Appends to a log that no other process has open. A log above 8 MiB is renamed first.

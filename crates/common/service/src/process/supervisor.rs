@@ -8,8 +8,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::activity::{Scope, activity_of};
+use super::crash_loop::Exits;
 use super::handle::{ISOLATION_EXTENSION, Priority, Process, Spec};
 use super::log;
+use super::startup::Startup;
 
 /// The header in which a process can add details to its answer to a readiness probe.
 pub const HEADER_REPORT: &str = "dujiang-report";
@@ -52,6 +54,10 @@ pub struct Status {
     pub note: String,
     /// The reason why the process last exited or could not start. Cleared when the process is ready.
     pub failure: Option<String>,
+    /// The exception with which the process's output ended when the process last exited.
+    pub exception: Option<String>,
+    /// The reason for the last exit, while the process is in a crash loop. Such a process can be ready between its exits.
+    pub crash_loop: Option<String>,
     /// The value of [`HEADER_REPORT`] in the answer to the last probe; `None` if that probe got no answer.
     pub report: Option<String>,
 }
@@ -71,7 +77,8 @@ impl ProcessSupervisor {
         Self::with_min_ready(spec, client, Duration::ZERO)
     }
 
-    /// Like [`Self::start`], but a process without a probe is ready only once it has run for `min_ready`.
+    /// Like [`Self::start`], but a process without a probe is ready only once it has run for `min_ready`. An idle
+    /// process with a connection needs a fifth of that time, and a busy process three times as long.
     pub fn with_min_ready(spec: Spec, client: reqwest::Client, min_ready: Duration) -> Self {
         let (sender, status) = watch::channel(Status {
             note: "starting".to_owned(),
@@ -84,6 +91,8 @@ impl ProcessSupervisor {
             status: sender,
             backoff: BACKOFF_MIN,
             min_ready,
+            exits: Exits::default(),
+            log_offset: 0,
         };
         tokio::spawn(worker.run(stops));
 
@@ -117,6 +126,22 @@ struct Worker {
     status: watch::Sender<Status>,
     backoff: Duration,
     min_ready: Duration,
+    exits: Exits,
+    /// The length of the log when the process was started. The earlier output is that of other runs.
+    log_offset: u64,
+}
+
+/// What the probes have found out about one run of the process.
+struct Run {
+    startup: Startup,
+    /// When the process first was ready.
+    ready_since: Option<Instant>,
+}
+
+impl Run {
+    fn ready_for(&self) -> Option<Duration> {
+        self.ready_since.map(|since| since.elapsed())
+    }
 }
 
 type Stops = mpsc::Receiver<(Duration, oneshot::Sender<()>)>;
@@ -250,6 +275,7 @@ impl Worker {
     }
 
     fn launch(&mut self) -> Option<Process> {
+        self.log_offset = self.spec.log.metadata().map_or(0, |log| log.len());
         match Process::start(&self.spec) {
             Ok(process) => {
                 self.status.send_modify(|status| {
@@ -262,7 +288,8 @@ impl Worker {
             Err(error) => {
                 tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot start a process");
                 let note = format!("{error}: {}", error.source);
-                self.record_failure(note);
+                self.exits.record(Duration::ZERO);
+                self.record_failure(note, None);
                 None
             }
         }
@@ -278,8 +305,12 @@ impl Worker {
         let mut rotate = interval(ROTATE_INTERVAL);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
+        let mut run = Run {
+            startup: Startup::new(process.pid(), self.min_ready),
+            ready_since: None,
+        };
         let failure = {
-            let mut hang = std::pin::pin!(self.probe_until_hung(process, started));
+            let mut hang = std::pin::pin!(self.probe_until_hung(process, &mut run));
             loop {
                 tokio::select! {
                     exit = process.wait() => break exit.to_string(),
@@ -292,12 +323,16 @@ impl Worker {
             self.backoff = BACKOFF_MIN;
         }
 
-        self.record_failure(failure);
+        self.exits.record(run.ready_for().unwrap_or_default());
+        self.record_failure(
+            failure,
+            log::exception_after(&self.spec.log, self.log_offset),
+        );
     }
 
     /// Probes the process repeatedly and publishes whether it is ready. Returns only when the process is found to be
     /// hung, with the kind of hang. A process of critical priority is never judged hung.
-    async fn probe_until_hung(&self, process: &Process, started: Instant) -> Hang {
+    async fn probe_until_hung(&self, process: &Process, run: &mut Run) -> Hang {
         let mut liveness = Liveness::default();
         let mut sampled_at = Instant::now();
         let sample_interval = match self.spec.ready {
@@ -310,7 +345,7 @@ impl Worker {
         let mut stop_check = (!is_exempt).then(|| StopCheck::new(process.pid(), self.scope()));
 
         loop {
-            let (probe, is_ready) = self.probe(started, stop_check.as_mut()).await;
+            let (probe, is_ready) = self.probe(run, stop_check.as_mut()).await;
             let elapsed = sampled_at.elapsed();
 
             if is_exempt || (probe == Probe::Answered && is_ready) {
@@ -364,7 +399,7 @@ impl Worker {
         tracing::error!(process = self.spec.name, reason, "the process is hung");
 
         // The failure is reported first, because a process in uninterruptible sleep survives SIGKILL.
-        self.record_failure(reason.clone());
+        self.record_failure(reason.clone(), None);
         if let Err(error) = process.stop(Duration::ZERO).await {
             tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
         }
@@ -373,13 +408,15 @@ impl Worker {
         reason
     }
 
-    fn record_failure(&self, note: String) {
+    fn record_failure(&self, note: String, exception: Option<String>) {
         let starts = self.status.borrow().starts;
         self.status.send_replace(Status {
             pid: None,
             ready: false,
             starts,
             failure: Some(note.clone()),
+            exception,
+            crash_loop: self.exits.is_loop(None).then(|| note.clone()),
             report: None,
             note,
         });
@@ -387,7 +424,7 @@ impl Worker {
 
     /// Probes the process once and publishes its readiness. Returns the probe's result, and whether the process is ready.
     /// The process is not ready while `stop_check` finds a stopped process, whatever the probe returns.
-    async fn probe(&self, started: Instant, stop_check: Option<&mut StopCheck>) -> (Probe, bool) {
+    async fn probe(&self, run: &mut Run, stop_check: Option<&mut StopCheck>) -> (Probe, bool) {
         let mut report = None;
         let keep_report = |response: &reqwest::Response| {
             let value = response.headers().get(HEADER_REPORT);
@@ -395,9 +432,7 @@ impl Worker {
         };
 
         let (probe, ready, note) = match &self.spec.ready {
-            None if started.elapsed() < self.min_ready => {
-                (Probe::NotSent, false, "started".to_owned())
-            }
+            None if !run.startup.is_complete() => (Probe::NotSent, false, "started".to_owned()),
             None => (Probe::NotSent, true, "running".to_owned()),
             Some(url) => match self
                 .client
@@ -427,8 +462,14 @@ impl Worker {
                 Err(_) => (Probe::NotSent, false, format!("{url} cannot be reached")),
             },
         };
+        if ready {
+            run.ready_since.get_or_insert_with(Instant::now);
+        }
+
+        let is_loop = self.exits.is_loop(run.ready_for());
         self.status.send_if_modified(|status| {
-            let changed = status.ready != ready || status.note != note;
+            let has_recovered = status.crash_loop.take_if(|_| !is_loop).is_some();
+            let changed = status.ready != ready || status.note != note || has_recovered;
             status.ready = ready;
             status.note = note;
             status.report = report;

@@ -471,3 +471,38 @@ async fn brief_probe_failures_do_not_restart() {
     serving.abort();
     supervisor.stop(GRACE).await;
 }
+
+#[tokio::test]
+async fn crash_loop_quotes_the_exception_and_ends_with_a_good_run() {
+    let dir = Sandbox::new();
+    let program =
+        "import os, time\nif os.path.exists('fixed'): time.sleep(1000)\nimport missing_library";
+    fs::write(dir.path().join("work.py"), program).unwrap();
+    let spec = script(dir.path(), "test -e quiet && exit 3; exec python3 work.py");
+    let supervisor = ProcessSupervisor::with_min_ready(spec, client(), Duration::from_secs(2));
+
+    let looping = status(&supervisor, "a loop", |status| status.crash_loop.is_some()).await;
+    assert!(looping.starts >= 3, "{looping:?}");
+    assert_eq!(
+        looping.exception.unwrap(),
+        "ModuleNotFoundError: No module named 'missing_library'"
+    );
+
+    // The log still ends with the traceback of an earlier run.
+    fs::write(dir.path().join("quiet"), "").unwrap();
+    let is_quiet = |status: &Status| status.crash_loop.as_deref() == Some("exited with status 3");
+    assert_eq!(
+        status(&supervisor, "another exit", is_quiet)
+            .await
+            .exception,
+        None
+    );
+
+    fs::write(dir.path().join("fixed"), "").unwrap();
+    fs::remove_file(dir.path().join("quiet")).unwrap();
+    status(&supervisor, "recovery", |status| {
+        status.ready && status.crash_loop.is_none()
+    })
+    .await;
+    supervisor.stop(GRACE).await;
+}

@@ -176,6 +176,9 @@ pub struct InstanceReport {
     /// The reason why the instance last exited or could not start. Cleared when the instance is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The reason for the last exit, while the instance is in a crash loop. Such an instance can be ready between its exits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash_loop: Option<String>,
     /// The reason why a running instance has not received its current configuration or credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_failure: Option<String>,
@@ -189,15 +192,38 @@ pub struct InstanceReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub database_clients: Option<BTreeSet<Ipv4Net>>,
-    /// Up to three files that the program has written into its working directory, which its next restart discards.
+    /// The paths at which the program has tried to write, although its files are read-only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub written_files: Vec<String>,
+    pub refused_writes: Vec<String>,
     /// What the sidecar of a member has answered to the last probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Box<MemberReport>>,
 }
 
+/// The condition of an application that exists, and is false, while an instance reports a crash loop.
+pub const STABLE: &str = "Stable";
+/// The condition of an application that exists, and is false, while an instance reports refused writes.
+pub const WRITABLE: &str = "Writable";
+
 impl InstanceReport {
+    /// The reason for an exit, such as "exited with status 1", with the exception that ends the program's output.
+    pub fn cause(exit: String, exception: Option<&str>) -> String {
+        match exception {
+            Some(exception) => format!("{exit}; last exception: {exception}"),
+            None => exit,
+        }
+    }
+
+    /// Whether the instance is ready, and is not merely between two crashes.
+    pub fn is_healthy(&self) -> bool {
+        self.ready && self.crash_loop.is_none()
+    }
+
+    /// Why the instance has exited, cannot start or keeps crashing.
+    pub fn fault(&self) -> Option<&str> {
+        self.failure.as_deref().or(self.crash_loop.as_deref())
+    }
+
     /// The report of an instance that is not started until `dependency` is ready.
     pub fn waiting_for(dependency: Dependency, address: SocketAddr, revision: u64) -> Self {
         Self {
@@ -209,12 +235,13 @@ impl InstanceReport {
             revision,
             waiting: true,
             failure: None,
+            crash_loop: None,
             // Any log under this instance's name belongs to an earlier instance.
             log_tail: Some(String::new()),
             isolation: None,
             database_clients: None,
             settings_failure: None,
-            written_files: Vec::new(),
+            refused_writes: Vec::new(),
             member: None,
         }
     }
