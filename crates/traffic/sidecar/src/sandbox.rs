@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     /// Prints ids of MyBatis-Plus and of Hutool, side by side.
-    const GENERATOR: &str = r#"
+    const GENERATOR: &str = r"
 public class Ids {
     public static void main(String[] args) {
         var lines = new StringBuilder();
@@ -173,7 +173,7 @@ public class Ids {
         }
         System.out.print(lines);
     }
-}"#;
+}";
     const BUILD: &str = r#"
 printf %s "$1" > Ids.java
 for artifact in com.baomidou:mybatis-plus-core:3.5.5 com.baomidou:mybatis-plus-core:3.5.19 \
