@@ -48,10 +48,14 @@ async fn start() -> (TestServer, FakeHosts) {
         conditions.any(|condition| condition.reason.contains("runs in its data centers"))
     };
     hosts.until(&server, "updated", &is_updated).await;
+
+    // The test writes all further reports itself.
+    let names: Vec<_> = server.app().observed().agents.keys().cloned().collect();
+    hosts.world.state().down.extend(names);
     (server, hosts)
 }
 
-/// Sends one host's last report again, with `change` applied to each worker. The fake hosts must not tick afterwards.
+/// Sends one host's last report again, with `change` applied to each worker.
 async fn report(server: &TestServer, change: impl Fn(&mut InstanceReport)) {
     let (name, mut report) = {
         let observed = server.app().observed();
@@ -62,7 +66,8 @@ async fn report(server: &TestServer, change: impl Fn(&mut InstanceReport)) {
         (name.clone(), seen.report.clone())
     };
 
-    report.sequence += 1;
+    // The server then ignores a report of the fake host that is still in flight.
+    report.sequence += 1_000;
     for (instance, report) in &mut report.instances {
         let number = instance.rsplit('-').next().unwrap().parse::<u16>();
         if number.is_ok_and(|number| number >= FIRST_WORKER) {

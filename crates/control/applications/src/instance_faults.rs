@@ -156,9 +156,11 @@ mod tests {
         let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
         let mut application = Application::new("shop", spec.clone(), spec.initial_status(now));
         // The revision's first instance has been ready.
-        application
-            .status
-            .revision_for(&spec.template(), application.metadata.generation);
+        application.status.revision_for(
+            &spec.template(),
+            spec.workload(),
+            application.metadata.generation,
+        );
         application.status.first_instance = None;
 
         let mut advance = |refused_writes: &[&str]| {
