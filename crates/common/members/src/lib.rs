@@ -21,4 +21,4 @@ pub use protocol::{
     HEARTBEAT_INTERVAL, Heartbeat, MemberId, Purpose, Reply, Request, Server, Socket, Tunnel,
     buffered, read_message, relay, tune, write_message,
 };
-pub use script::{EXIT_NOT_UTF_8, NotUtf8, ScriptResult, run_script};
+pub use script::{ScriptResult, run_script};

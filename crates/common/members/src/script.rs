@@ -13,18 +13,7 @@ use crate::protocol::{Tunnel, read_message};
 pub struct ScriptResult {
     /// Why the script has failed; `None` if the script has exited with status 0.
     pub failure: Option<String>,
-    /// Whether the script has exited with [`EXIT_NOT_UTF_8`].
-    #[serde(default)]
-    pub wants_utf_8: bool,
 }
-
-/// The exit status with which a script says that its input may be text in another encoding than the script can read.
-pub const EXIT_NOT_UTF_8: i32 = 65;
-
-/// The failure of a script that has exited with [`EXIT_NOT_UTF_8`], with the script's message.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NotUtf8(pub String);
 
 /// Sends `input` to the script that `tunnel` has started, and copies the script's output to `output`. Returns
 /// the size of the output in bytes.
@@ -52,7 +41,6 @@ pub async fn run_script(
             .map_err(explain)?;
         let result: ScriptResult = read_message(&mut reader).await.map_err(explain)?;
         match result.failure {
-            Some(failure) if result.wants_utf_8 => Err(io::Error::other(NotUtf8(failure))),
             Some(failure) => Err(io::Error::other(failure)),
             None => Ok(bytes),
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use dujiang_api::application::member_set::{DataScript, MemberSetSpec, MemberSetStatus};
 use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_members::{
-    EXIT_NOT_UTF_8, HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, Socket,
-    buffered, frames, read_message, relay, tune, write_message,
+    HEARTBEAT_INTERVAL, MemberId, Purpose, Reply, Request, ScriptResult, Socket, buffered, frames,
+    read_message, relay, tune, write_message,
 };
 use dujiang_pki::{Acceptor, AllowedPeers, Role, SpiffeId};
 use dujiang_types::scope::name_of;
@@ -263,17 +263,8 @@ async fn run(member: &Member, script: DataScript, mut tunnel: TlsStream<Socket>)
         sent?;
 
         let failure = finished.err().map(|error| error.to_string());
-        let wants_utf_8 =
-            child.try_wait()?.and_then(|status| status.code()) == Some(EXIT_NOT_UTF_8);
         frames::end(&mut writer).await?;
-        write_message(
-            &mut writer,
-            &ScriptResult {
-                failure,
-                wants_utf_8,
-            },
-        )
-        .await?;
+        write_message(&mut writer, &ScriptResult { failure }).await?;
         // The connection stays open until the agent closes it. Closing it with unread input would discard the result.
         std::future::pending().await
     };
