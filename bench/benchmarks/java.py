@@ -117,6 +117,7 @@ def deploy(platform, name, **fields):
         "data_centers": [DATA_CENTER],
         "hostnames": [f"{name}.localhost"],
         "routes": [{"prefix": "/"}],
+        "singleton": False,
         "java": {"options": JVM_OPTIONS.split()},
         "env": {"SPRING_APPLICATION_NAME": name},
     }

@@ -157,7 +157,7 @@ def deploy_responder(platform, name, dc):
     (project / "dujiang.yaml").write_text(json.dumps({
         "name": name, "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
         "files": ["haproxy.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
-        "environment": ENVIRONMENT, "hostnames": [f"{name}.localhost"]}))
+        "singleton": False, "environment": ENVIRONMENT, "hostnames": [f"{name}.localhost"]}))
     platform.run("app", "deploy", name, "--scope", ENVIRONMENT)
 
 
