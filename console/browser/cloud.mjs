@@ -25,6 +25,7 @@ const APPLICATION = {
   command: '/bin/sh',
   args: ['-c', 'echo loan service started; exec python3 -m http.server --bind 127.0.0.1 $PORT'],
   data_centers: ['chengdu-1'],
+  singleton: false,
   instances: 1,
   routes: [],
   cpu_millis: 500,

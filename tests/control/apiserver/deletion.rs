@@ -31,7 +31,7 @@ const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) fn web(hostname: &str) -> Value {
     json!({"spec": {"command": "web", "data_centers": ["a", "b"], "instances": 1, "routes": [{"prefix": "/"}],
-        "hostnames": [hostname], "database": true, "cpu_millis": 10, "memory_mib": 16}})
+        "singleton": false, "hostnames": [hostname], "database": true, "cpu_millis": 10, "memory_mib": 16}})
 }
 
 /// Sends a DELETE for `path`, and returns the response's status and body.

@@ -52,7 +52,7 @@ async fn deploy_two_releases(server: &TestServer, hosts: &FakeHosts) {
 
     for number in ["1", "2"] {
         let project = json!({"name": "loans", "command": ["loans"], "env": {"VERSION": number}, "cpu_millis": 10, "memory_mib": 16,
-            "database": true});
+            "database": true, "singleton": false});
         let response = upload(server, &id(PIPELINE), package_of(&project, &[])).await;
         assert_eq!(response.status(), 201, "{}", response.text().await.unwrap());
 

@@ -64,7 +64,7 @@ async fn setup(_: &str) -> Fixture {
         .put(PIPELINE_PATH, &pipeline(&Value::Null, &Value::Null))
         .await;
 
-    let project = json!({"name": "web", "command": ["web"], "cpu_millis": 10, "memory_mib": 16});
+    let project = json!({"name": "web", "command": ["web"], "singleton": false, "cpu_millis": 10, "memory_mib": 16});
     let response = upload(&server, &id("emei/web/web"), package_of(&project, &[])).await;
     assert_eq!(response.status(), 201, "{}", response.text().await.unwrap());
 

@@ -20,7 +20,7 @@ pub(crate) const COMMIT: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// Builds a package of the project `web`. The project has a database if `migrations` is not empty.
 pub(crate) fn package(env: &Value, migrations: &[&str]) -> Vec<u8> {
-    let project = json!({"name": "web", "command": ["web"], "env": env, "cpu_millis": 10, "memory_mib": 16,
+    let project = json!({"name": "web", "command": ["web"], "env": env, "cpu_millis": 10, "memory_mib": 16, "singleton": false,
         "database": !migrations.is_empty(), "processes": {"release": {"command": "migrate"}, "worker": {"command": "work"}}});
     package_of(&project, migrations)
 }

@@ -5,4 +5,5 @@ mod assignments;
 mod buckets;
 mod caches;
 mod documents;
+mod singletons;
 pub(crate) mod stateful;

@@ -136,7 +136,7 @@ async fn next_writer_waits_for_the_lease_and_for_late_writes() {
             holder(cache).is_some_and(|host| host != first)
         })
         .await;
-    assert!(server.app().now_ms() - lost_ms > 45_000);
+    assert!(server.app().now_ms() - lost_ms > 33_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]

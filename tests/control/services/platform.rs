@@ -42,7 +42,7 @@ pub(super) fn path(plural: &str, scope: &str, name: &str) -> String {
 /// The document of an application in the data center `b` that declares `uses`.
 pub(super) fn caller(uses: &Value) -> Value {
     json!({"spec": {"command": "web", "data_centers": ["b"], "instances": 1, "routes": [],
-        "cpu_millis": 10, "memory_mib": 16, "uses": uses}})
+        "singleton": false, "cpu_millis": 10, "memory_mib": 16, "uses": uses}})
 }
 
 /// Three data centers with the class `example`. The data center `a` has the second host `a2`, which is idle and

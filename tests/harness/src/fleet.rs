@@ -175,6 +175,7 @@ impl Fleet {
             renew,
             caches: BTreeMap::new(),
             singletons: BTreeMap::new(),
+            answered_inquiries: Vec::new(),
             replica_stats: BTreeMap::new(),
             keys: KeyReport::default(),
             host: None,

@@ -100,6 +100,7 @@ pub(crate) fn attack(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
             "database": true,
             "cache": {"memory_mib": 16},
             "data_centers": [dc.as_str(), STANDBY_DC],
+            "singleton": false,
             "instances": 1,
             "routes": [],
         },

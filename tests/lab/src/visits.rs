@@ -29,6 +29,7 @@ pub(crate) fn add_to_manifest(cluster: &Cluster) -> Result<(), Failure> {
         "hostnames": ["*"],
         "routes": [{"prefix": "/v1/visits/", "deduplicates": true}],
         "data_centers": DATA_CENTERS,
+        "singleton": false,
         "instances": 1,
     });
     cluster.edit_manifest("Application", NAME, application)?;

@@ -35,6 +35,7 @@ SITE = """name: site
 owner: web
 command: exec /usr/bin/busybox httpd -f -vv -p $PORT
 probe: /index.html
+singleton: false
 hostnames: [site.localhost]
 routes: [{ prefix: / }]
 cpu_millis: 200

@@ -43,6 +43,7 @@ class Application(Client):
             "probe": "/health",
             "cpu_millis": 200,
             "memory_mib": MEMORY_MIB,
+            "singleton": False,
             "instances": 1,
             "data_centers": [dc],
             "hostnames": [self.hostname],

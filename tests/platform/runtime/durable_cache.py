@@ -25,6 +25,7 @@ MANIFEST = f"""
 name: {NAME}
 owner: records
 command: /usr/bin/python3 counter.py
+singleton: false
 cpu_millis: 500
 memory_mib: 128
 cache: {{ memory_mib: 16, durable: true }}

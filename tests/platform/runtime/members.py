@@ -12,11 +12,14 @@ import unittest
 
 import cluster
 from applications import Application
+from clients import Load
 from cluster import DATA_CENTERS, EXIT_FAILED, FAR, IMAGE, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
 
 PYTHON = "/usr/bin/python3"
 CENSUS_INTERVAL = 0.05
 WRITE_INTERVAL = 0.2
+# A load pauses for 50 ms after each request, and no lease lasts longer than 15 s.
+REQUESTS_PER_LONGEST_LEASE = 320
 # The last arguments of the programs of `scheduler`.
 SINGLETONS = ["single-web", "single-worker", "single-helper"]
 
@@ -47,12 +50,13 @@ def delete_pod(application, host, *options):
 
 @functools.cache
 def scheduler():
-    """Has a web process and a worker, which are both singletons. The worker has a child in another session."""
+    """Has a web process and a worker, which are both singletons by default. The worker has a child in another session."""
     helper = [PYTHON, "-c", "import signal; signal.pause()", "single-helper"]
     script = f"import signal, subprocess; subprocess.Popen({helper}, start_new_session=True); signal.pause()"
-    worker = {"command": [PYTHON, "-c", script, "single-worker"], "singleton": True}
+    worker = {"command": [PYTHON, "-c", script, "single-worker"]}
     command = [PYTHON, "-u", "http_fixture.py", "single-web"]
-    return Application("scheduler", data_centers=DATA_CENTERS, command=command, singleton=True, processes={"beat": worker}).start()
+    fields = {"singleton": None, "processes": {"beat": worker}, "database": True, "cache": {"memory_mib": 16}}
+    return Application("scheduler", data_centers=DATA_CENTERS, command=command, **fields).start()
 
 
 def programs(*names):
@@ -78,7 +82,8 @@ class Singletons(unittest.TestCase):
     def setUp(self):
         self.application = scheduler()
         wait_for("all programs", lambda: len(programs(*SINGLETONS)) == len(SINGLETONS))
-        self.host = self.wait_for_holder(lambda _: True)
+        cluster.wait_replicated()
+        self.host = self.wait_for_holder(lambda host: host == cluster.get("unit", "scheduler")["status"]["home"])
 
         # The count includes stopped processes, which could continue at any moment.
         counts = set()
@@ -95,6 +100,27 @@ class Singletons(unittest.TestCase):
         successor = self.wait_for_holder(lambda host: host != self.host)
         wait_for("a response", self.application.via(successor).describe)
 
+    def writes(self):
+        """Requests that no gateway may repeat. None of them may fail."""
+        return Load(lambda dc: self.application.via(dc).invoke("describe"))
+
+    def test_singletons_follow_the_primary_and_find_no_old_cache_entry(self):
+        key = unique("key")
+        self.application.cache(f"SET {key} old")
+
+        with self.writes():
+            for dc in [next(dc for dc in DATA_CENTERS if dc != self.host), self.host]:
+                cluster.move("scheduler", dc)
+                self.wait_for_holder(dc.__eq__)
+        self.assertIsNone(self.application.cache(f"GET {key}"))
+
+    def test_singletons_outlast_the_control_plane(self):
+        before = programs(*SINGLETONS)
+        self.addCleanup(cluster.wait_control)
+        with self.writes() as load, cluster.frozen(cluster.control_pid()):
+            load.wait_for_requests(REQUESTS_PER_LONGEST_LEASE)
+        self.assertEqual(programs(*SINGLETONS), before)
+
     def test_every_gateway_reaches_the_one_instance(self):
         instances = {self.application.via(dc).invoke("describe")["instance"] for dc in DATA_CENTERS}
         self.assertEqual(len(instances), 1)
@@ -109,7 +135,8 @@ class Singletons(unittest.TestCase):
 
     def test_rollout_replaces_the_instance_and_is_undone(self):
         version = unique("version")
-        self.application.deploy(env={"VERSION": version})
+        with self.writes():
+            self.application.deploy(env={"VERSION": version})
         self.assertEqual(self.application.describe()["env"]["VERSION"], version)
 
         broken = [PYTHON, "-c", "raise SystemExit('the schedule is invalid')"]

@@ -45,6 +45,7 @@ class Project(Client):
             "command": ["/usr/bin/python3", "-u", "app.py"],
             "files": ["app.py", "version"],
             "probe": "/health",
+            "singleton": False,
             "cpu_millis": 50,
             "memory_mib": 128,
             "data_centers": [HOME],

@@ -26,6 +26,7 @@ owner: records
 command: python3 -m http.server --directory /shared $PORT
 cpu_millis: 500
 memory_mib: 256
+singleton: false
 bucket: {{ quota_mib: 100, mount: true }}
 hostnames: [{name}.localhost]
 routes: [{{ prefix: / }}]

@@ -110,6 +110,7 @@ impl World {
 
         let reply = AgentReply {
             singletons: BTreeMap::new(),
+            inquiries: Vec::new(),
             is_leader: true,
             leases,
             revision: self.control.store.revision,

@@ -236,6 +236,7 @@ impl World {
 
         let report = AgentReport {
             singletons: BTreeMap::new(),
+            answered_inquiries: Vec::new(),
             dc: dc_name,
             unassigned_units: Vec::new(),
             clock: None,

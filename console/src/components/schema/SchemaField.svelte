@@ -157,7 +157,9 @@
         {#each options as option (option)}<option value={option}>{optionLabel(option)}</option>{/each}
       </select>
     {:else if schema.type === 'boolean'}
-      <input {...attributes} type="checkbox" required={false} bind:checked={() => !!(value ?? schema.default), onchange} />
+      <!-- The server chooses the value of a nullable field, so an empty box would not mean "no". -->
+      {const isUndecided = $derived(Array.isArray(unresolved.type) && (value ?? schema.default) == null)}
+      <input {...attributes} type="checkbox" required={false} indeterminate={isUndecided} bind:checked={() => !!(value ?? schema.default), onchange} />
     {:else if schema.type === 'integer' || schema.type === 'number'}
       {const limits = $derived({ min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum, step: schema.type === 'number' ? 'any' : 1 })}
       <input {...attributes} {...limits} type="number" bind:value={() => value, (next) => onchange(next ?? undefined)} />

@@ -26,6 +26,9 @@ pub struct LocalLease {
     pub until_ms: u64,
     /// Whether the host has given the lease up, so that no process may start in this epoch again.
     pub is_released: bool,
+    /// The version of the peers that the agent has named to the control plane. No earlier version may extend the lease.
+    #[serde(default)]
+    pub peers_version: u64,
 }
 
 impl LocalLease {
@@ -158,7 +161,7 @@ mod tests {
         let lease = LocalLease {
             epoch: Epoch(1),
             until_ms: u64::MAX,
-            is_released: false,
+            ..LocalLease::default()
         };
 
         // A separate file, because a child of another test can inherit the lock of this failed attempt for a moment.

@@ -62,7 +62,7 @@ impl TurnFile {
         self.0.write(LocalLease {
             epoch: Epoch(holder),
             until_ms: own.map_or(until_ms, |own| own.until_ms.max(until_ms)),
-            is_released: false,
+            ..LocalLease::default()
         })?;
         Ok(true)
     }

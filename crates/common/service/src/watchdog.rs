@@ -3,6 +3,7 @@
 //! The signal comes from a kernel timer, so it also ends a process that is stopped, deadlocked or starved.
 
 use std::ffi::OsStr;
+use std::ops::RangeInclusive;
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{io, thread};
@@ -12,9 +13,13 @@ use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 use tokio::process::Command;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+use crate::clock::boottime_ms;
 
-/// Arms the watchdog for the rest of this process's life. `extend` is called once a second on another thread, and
+/// How many times the deadline is checked within the time that remains.
+const POLLS_PER_DEADLINE: u64 = 8;
+const POLL_MS: RangeInclusive<u64> = 50..=1_000;
+
+/// Arms the watchdog for the rest of this process's life. `extend` is called repeatedly on another thread, and
 /// returns a new deadline, or `None` to keep the current deadline. Deadlines are milliseconds of `CLOCK_BOOTTIME`.
 ///
 /// Fails if the timer or the thread cannot be created.
@@ -33,11 +38,17 @@ pub fn arm(
 
             // Dropping the timer would disarm it, for example if `extend` panics.
             let mut timer = std::mem::ManuallyDrop::new(timer);
+            let mut deadline_ms = deadline_ms;
             loop {
-                thread::sleep(POLL_INTERVAL);
-                if let Some(deadline_ms) = extend() {
-                    // After a failure, the earlier deadline stays in force.
-                    let _ = set_deadline(&mut timer, deadline_ms);
+                let poll_ms = deadline_ms.saturating_sub(boottime_ms()) / POLLS_PER_DEADLINE;
+                let poll_ms = poll_ms.clamp(*POLL_MS.start(), *POLL_MS.end());
+                thread::sleep(Duration::from_millis(poll_ms));
+
+                // After a failure, the earlier deadline stays in force.
+                if let Some(next_ms) = extend()
+                    && set_deadline(&mut timer, next_ms).is_ok()
+                {
+                    deadline_ms = next_ms;
                 }
             }
         })?;

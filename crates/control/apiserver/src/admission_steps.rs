@@ -5,13 +5,13 @@
 //! may then need approval.
 
 use dujiang_access::Action;
+use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::settings::SettingsSpec;
 use dujiang_api::traffic::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::admission::{
     AdmissionContext, AdmissionRequest, AdmissionStep, Chain, DynAdmissionStep,
 };
@@ -22,6 +22,7 @@ use dujiang_control_core::{Cluster, deletion, scopes};
 use dujiang_types::Code;
 use dujiang_types::validation::join;
 use dujiang_unit::controller::mark_stale;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -53,7 +54,7 @@ impl AdmissionStep for Defaulting {
             return Ok(());
         };
 
-        let completed = with_data_centers(&context.reader, request, input);
+        let completed = with_application_defaults(&context.reader, request, input);
         let completed = completed
             .or_else(|| with_production(request, input))
             .or_else(|| {
@@ -98,27 +99,38 @@ fn with_production(request: &AdmissionRequest<'_>, input: &Value) -> Option<Valu
     Some(completed)
 }
 
-/// Returns the input of an application that names no data center, with `spec.data_centers` filled in: the stored value,
-/// or all data centers for a new application. Tenants cannot list data centers and need this default. Returns `None`
-/// for any other input.
-fn with_data_centers(
+/// Returns the input of an application with the defaults that depend on stored resources. Returns `None` for any other
+/// input, and for an invalid spec, whose error the caller reports.
+fn with_application_defaults(
     reader: &Reader,
     request: &AdmissionRequest<'_>,
     input: &Value,
 ) -> Option<Value> {
-    const FIELD: &str = "data_centers";
-
-    let named = input.get("spec")?.as_object()?.get(FIELD);
-    let is_empty = named.is_none_or(|named| named.as_array().is_some_and(Vec::is_empty));
-    if request.kind.info.plural != ApplicationSpec::PLURAL || !is_empty {
+    if request.kind.info.plural != ApplicationSpec::PLURAL {
         return None;
     }
 
+    let mut spec = ApplicationSpec::deserialize(input.get("spec")?).ok()?;
+    let stored = request.old.as_ref();
+    let stored = stored.and_then(|old| old.typed::<ApplicationSpec>().ok());
+    let stored = stored.as_ref().map(|old| &old.spec);
+
+    // Tenants cannot list data centers, and need this default.
+    if spec.data_centers.is_empty() {
+        spec.data_centers = if let Some(stored) = stored {
+            stored.data_centers.clone()
+        } else {
+            let all = reader.list::<DataCenterSpec>();
+            all.flat_map(|dc| dc.id().parse()).collect()
+        };
+    }
+    // A controller writes a rollout's plan, or the copy of an application, which must keep the original's form.
+    if !request.by_controller {
+        spec.inherit(stored);
+    }
+
     let mut completed = input.clone();
-    completed["spec"][FIELD] = match request.old.as_ref().and_then(|old| old.spec.get(FIELD)) {
-        Some(stored) => stored.clone(),
-        None => reader.list::<DataCenterSpec>().map(Object::id).collect(),
-    };
+    completed["spec"] = json!(spec);
     Some(completed)
 }
 

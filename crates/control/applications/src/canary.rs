@@ -51,7 +51,11 @@ pub(crate) fn apply(
 
     status.canary = rollout.map(|rollout| Canary {
         operation_uid: rollout.operation_uid.clone(),
-        revision: status.revision_for(&rollout.template, application.metadata.generation),
+        revision: status.revision_for(
+            &rollout.template,
+            application.spec.workload(),
+            application.metadata.generation,
+        ),
         is_ready: false,
         traffic: rollout.traffic.clone(),
     });

@@ -94,13 +94,15 @@ impl Command<'_> {
             .referring::<UnitSpec>(&key)
             .find_map(|unit| unit.status.host_in(&unit.status.home));
 
+        let singleton_host = self.application.status.singleton_host();
         let hosts = self.application.status.placement.keys();
         hosts
             .filter(|host| cluster.is_reporting(host))
             .filter(|host| {
                 self.template.volume.is_none() || self.application.status.mounts_on(host)
             })
-            .min_by_key(|host| Some(*host) != home)
+            // The singletons' host has their cache, and follows the primary.
+            .min_by_key(|host| (Some(*host) != singleton_host, Some(*host) != home))
             .cloned()
     }
 }

@@ -10,12 +10,15 @@
 //! 14:01 and take the requests, and the two old instances stop. Only then does chengdu-2 begin. If revision 5 never
 //! becomes ready in chengdu-1, revision 4 keeps serving everywhere.
 //!
-//! A canary instead starts in all data centers at once. When the spec takes on the canary's template, the canary
+//! A canary instead starts in all data centers, after its [first instance](first_instance) is ready. When the spec takes on the canary's template, the canary
 //! replaces all old instances at once.
 
+mod first_instance;
+mod host_state;
 mod members;
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use dujiang_api::application::Application;
 use dujiang_api::application::instances::{
@@ -25,22 +28,12 @@ use dujiang_api::application::instances::{
 use dujiang_api::protocol::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_control_core::conditions;
+use dujiang_types::DcId;
 use dujiang_types::validation::join;
-use dujiang_types::{DcId, HostId};
 use jiff::Timestamp;
 
+pub(crate) use self::host_state::HostState;
 pub(crate) use self::members::update_member_addresses;
-
-/// What one host last reported about an application's instances, and whether the host's gateway has the current routing
-/// table.
-#[derive(Debug)]
-pub(crate) struct HostState {
-    pub(crate) name: HostId,
-    /// The host's reports of the application's instances, by instance number.
-    pub(crate) instances: BTreeMap<u16, InstanceReport>,
-    /// Whether the host's gateway has the current routing table, or is down.
-    pub(crate) has_current_routes: bool,
-}
 
 /// Whether the application's rollout has finished: the instances of the current spec have become ready in every data
 /// center. This does not say that they are still healthy.
@@ -67,7 +60,7 @@ pub(crate) fn advance(
     let spec = &application.spec;
     let generation = application.metadata.generation;
     let mut status = application.status.clone();
-    let revision = status.revision_for(&spec.template(), generation);
+    let revision = status.revision_for(&spec.template(), spec.workload(), generation);
     status
         .data_centers
         .retain(|dc, _| spec.data_centers.contains(dc));
@@ -153,6 +146,7 @@ pub(crate) fn advance(
     status.observed_generation = generation;
 
     remove_unused_revisions(&mut status, revision, candidate);
+    first_instance::update(&mut status, application, hosts);
     status
 }
 
@@ -185,7 +179,7 @@ fn final_state(
             ConditionStatus::Unknown,
             absence(dc, status, hosts.is_empty()),
         ),
-        None if spec.singleton => (
+        None if spec.is_singleton() => (
             ConditionStatus::True,
             format!("revision {revision} is deployed as a singleton"),
         ),
@@ -422,6 +416,14 @@ impl Rollout<'_> {
             ));
         }
 
+        // Every data center gives the same answer, so that the start timeout of the first instance is not reset.
+        let is_first = first_instance::is_pending(self.application, set.revision);
+        let (dc, hosts, set) = match first_instance::starter(self.application, self.all_hosts) {
+            Some(starter) if is_first => (starter.dc, slice::from_ref(starter.host), starter.set),
+            _ if is_first => return Some(first_instance::progress(set.revision)),
+            _ => (dc, hosts, set),
+        };
+
         let instances = hosts.iter().flat_map(|host| {
             let report = |number| {
                 host.instances
@@ -433,9 +435,13 @@ impl Rollout<'_> {
                 .into_iter()
                 .map(move |number| (host, number, report(number)))
         });
-        let waiting = instances.filter(|(.., report)| report.is_none_or(|report| !report.ready));
-        let (host, number, report) = waiting
-            .min_by_key(|(.., report)| report.is_none_or(|report| report.failure.is_none()))?;
+        let waiting =
+            instances.filter(|(.., report)| report.is_none_or(|report| !report.is_healthy()));
+        let Some((host, number, report)) =
+            waiting.min_by_key(|(.., report)| report.and_then(InstanceReport::fault).is_none())
+        else {
+            return is_first.then(|| first_instance::progress(set.revision));
+        };
         if let Some(report) = report.filter(|report| report.waiting && report.failure.is_none()) {
             return Some((
                 ConditionStatus::Unknown,
@@ -443,19 +449,32 @@ impl Rollout<'_> {
             ));
         }
 
-        let starting = format!("revision {} is starting in {dc}", set.revision);
+        let starting = if is_first {
+            first_instance::progress(set.revision).1
+        } else {
+            format!("revision {} is starting in {dc}", set.revision)
+        };
         let failed = format!("revision {} fails in {dc}:", set.revision);
+        let refused = report.map_or_default(|report| report.refused_writes.as_slice());
+        let advice = match refused {
+            [] => String::new(),
+            paths => format!("; {}", dujiang_api::application::paths::advice(paths)),
+        };
         // The first cause is kept, so that a crash loop does not rewrite the status.
-        if let Some(previous) = self
-            .previous
-            .filter(|condition| condition.reason.starts_with(&failed))
-        {
+        if let Some(previous) = self.previous.filter(|condition| {
+            condition.reason.starts_with(&failed) && condition.reason.contains(&advice)
+        }) {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
         let template = self.application.status.template(set.revision);
-        let start_timeout = template.map_or_default(InstanceTemplate::start_timeout);
+        let mut start_timeout = template.map_or_default(InstanceTemplate::start_timeout);
+        if number >= FIRST_WORKER {
+            // A busy worker is watched for this long before it counts as ready.
+            start_timeout += 3 * dujiang_api::application::process::WORKER_MIN_READY;
+        }
         let is_late = self.previous.is_some_and(|condition| {
             condition.reason == starting && condition.since + start_timeout < self.now
+                || condition.reason.starts_with(&failed)
         });
         let late = || {
             format!(
@@ -469,13 +488,13 @@ impl Rollout<'_> {
         let log = log.map_or_default(|log| format!("; last log lines:\n{log}"));
         Some(
             match report
-                .and_then(|report| report.failure.clone())
+                .and_then(|report| report.fault().map(str::to_owned))
                 .or_else(|| is_late.then(late))
             {
                 Some(cause) => (
                     ConditionStatus::False,
                     format!(
-                        "{failed} {}-{number} on {} {cause}{log}",
+                        "{failed} {}-{number} on {} {cause}{advice}{log}",
                         self.application.name(),
                         host.name
                     ),

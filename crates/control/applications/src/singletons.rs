@@ -124,7 +124,8 @@ mod tests {
             application.status = advance(&application, &BTreeMap::new(), Timestamp::UNIX_EPOCH);
             if let Some(revision) = revision {
                 let template = spec(revision).template();
-                application.status.revision_for(&template, 1);
+                let workload = application.spec.workload();
+                application.status.revision_for(&template, workload, 1);
             }
 
             let host = || is_stopping.then(|| "a".parse().unwrap());

@@ -552,6 +552,7 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
         status: ApplicationStatus {
             revisions: status.revisions.clone(),
             held_revision: status.held_revision,
+            first_instance: status.first_instance.clone(),
             target_revision: status.target_revision,
             singleton: status.singleton.clone().map(|singleton| SingletonStatus {
                 ready: false,

@@ -333,7 +333,7 @@ pub(crate) fn replica_hosts<'a>(
         .collect()
 }
 
-fn liveness(cluster: &Cluster, host: &HostId) -> Liveness {
+pub(crate) fn liveness(cluster: &Cluster, host: &HostId) -> Liveness {
     let reported_at = cluster.observed().agents.get(host).map(|seen| seen.at);
     let age_ms = reported_at.map_or_else(|| cluster.now_ms(), |at| cluster.age_ms(at));
 

@@ -1,6 +1,7 @@
 //! The singleton controller: ends singleton leases, and stores which host runs each application's singletons.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -8,9 +9,11 @@ use dujiang_api::application::instances::DataCenterInstances;
 use dujiang_api::application::process::WEB;
 use dujiang_api::application::singleton::SingletonStatus;
 use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::storage::replicated_volume::{LATE_WRITE_MS_MAX, MOUNT_PROCESS};
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_assignment::singleton_failover::{Holder, RemedyTimer, SingletonView};
+use dujiang_assignment::singleton_peers::{self, PeerCandidate};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::cluster::leader::term_check;
@@ -18,13 +21,18 @@ use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLET
 use dujiang_control_core::error::ApiResult;
 use dujiang_service::lock;
 use dujiang_store::Txn;
+use dujiang_types::version::Feature;
 use dujiang_types::{DcId, HostId, Revision};
-use dujiang_unit::singleton_lease::{LeaseId, SingletonLease};
+use dujiang_unit::singleton_lease::{
+    EndConditions, LeaseId, LeaseState, RESTORE_WAIT_MS, SingletonLease,
+};
 
-use crate::placement::plan;
+use crate::placement::{liveness, plan};
 use crate::reports::instance_fault;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while the holder is silent, and its lease is about to end.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a host may try to restart a singleton, in addition to its grace period and its start timeout.
 const RESTART_ALLOWANCE: Duration = Duration::from_secs(30);
@@ -77,21 +85,99 @@ impl Controller for SingletonController {
             return Ok(Action::Done);
         }
 
+        let candidates = candidates(cluster, &cache, application);
         let view = SingletonView {
             is_wanted: is_wanted(application),
-            candidates: candidates(cluster, &cache, application),
+            is_away_from_primary: is_away_from_primary(&cache, application, candidates.first()),
+            candidates,
             holder: holder(cluster, application, &old, term),
             not_ready_ms_max: not_ready_limit(application).as_secs() * 1_000,
             now_ms: cluster.now_ms(),
         };
-        let new = view.decide(&old, &mut timer);
+        let mut new = view.decide(&old, &mut timer);
         lock(&self.timers).insert(id.to_owned(), timer);
+        if cluster.check_feature(Feature::SingletonPromises).is_ok() {
+            let is_new_epoch = new.epoch != old.epoch;
+            set_terms(cluster, &cache, application, &mut new, is_new_epoch);
+        }
 
         if new != old {
             save(cluster, application, new, term).await?;
         }
-        Ok(Action::RequeueAfter(CHECK_INTERVAL))
+        Ok(Action::RequeueAfter(if view.holder == Holder::Silent {
+            EXPIRY_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        }))
     }
+}
+
+/// Sets the duration of the lease, and the peers that can extend the lease.
+fn set_terms(
+    cluster: &Cluster,
+    cache: &ResourceCache,
+    application: &Application,
+    status: &mut SingletonStatus,
+    is_new_epoch: bool,
+) {
+    let Some(holder) = &status.host else { return };
+
+    // A Pod gets each grant over the cluster's network, and may be throttled.
+    let timing = if application.status.has_pods() {
+        TimingProfile::Patient
+    } else {
+        cache.timing()
+    };
+    // The next leader waits for the stored duration, which must therefore cover every earlier grant of this epoch.
+    status.timing = match status.timing {
+        _ if is_new_epoch => Some(timing),
+        stored => stored.map(|stored| stored.max(timing)),
+    };
+
+    let hosts = cache.hosts.iter().filter(|(_, host)| !host.spec.witness);
+    let hosts: Vec<PeerCandidate> = hosts
+        .map(|(id, host)| PeerCandidate {
+            id: id.clone(),
+            dc: host.spec.dc.clone(),
+            address: host.spec.agent_address(),
+            is_placed: application.status.placement.contains_key(id),
+            liveness: liveness(cluster, id),
+        })
+        .collect();
+    let leases = cluster.singleton_leases();
+    let acknowledged = leases
+        .get(&application.metadata.uid)
+        .map_or(0, |lease| lease.acknowledged_peers);
+    drop(leases);
+
+    let peers = singleton_peers::choose(holder, status.peers.as_ref(), acknowledged, &hosts);
+    status.peers = Some(peers);
+}
+
+/// The unit whose primary the singletons follow.
+fn unit_of<'a>(cache: &'a ResourceCache, application: &Application) -> Option<&'a Unit> {
+    let units = cache.referring::<UnitSpec>(&application.key());
+    // The shadow of an upgrade has no slots.
+    units.min_by_key(|unit| unit.spec.slots.is_empty())
+}
+
+/// Whether the singletons should move to `best`, because the database's primary is in that host's data center.
+fn is_away_from_primary(
+    cache: &ResourceCache,
+    application: &Application,
+    best: Option<&HostId>,
+) -> bool {
+    let status = &application.status;
+    let dc_of = |host: Option<&HostId>| Some(&status.placement.get(host?)?.dc);
+
+    // A move would distort the analysis of a rollout, or restart a program in the middle of its migration.
+    status.canary.is_none()
+        && unit_of(cache, application).is_some_and(|unit| {
+            let home = Some(&unit.status.home);
+            unit.status.phase == Phase::Serving
+                && dc_of(best) == home
+                && dc_of(status.singleton_host()) != home
+        })
 }
 
 fn is_wanted(application: &Application) -> bool {
@@ -145,11 +231,11 @@ fn holder(
         host: host.clone(),
         epoch: status.epoch,
     };
-    if end_if_expired(cluster, application, id) {
-        return Holder::None;
-    }
-    if !cluster.is_reporting(host) {
-        return Holder::Silent;
+    match review(cluster, application, status, id) {
+        LeaseState::Ended => return Holder::None,
+        _ if cluster.is_reporting(host) => {}
+        LeaseState::Unproven => return Holder::Unproven,
+        LeaseState::Held => return Holder::Silent,
     }
 
     let names = required_processes(application, host);
@@ -159,13 +245,21 @@ fn holder(
     fault.map_or(Holder::Ready, Holder::NotReady)
 }
 
-fn end_if_expired(cluster: &Cluster, application: &Application, id: LeaseId) -> bool {
-    let delay_ms = if application.declared_volume().is_some() {
-        LATE_WRITE_MS_MAX
-    } else {
-        0
+fn review(
+    cluster: &Cluster,
+    application: &Application,
+    status: &SingletonStatus,
+    id: LeaseId,
+) -> LeaseState {
+    let cache = cluster.unguarded_snapshot();
+    let has_volume = application.declared_volume().is_some();
+    let conditions = EndConditions {
+        late_write_ms: if has_volume { LATE_WRITE_MS_MAX } else { 0 },
+        is_holder_removed: !cache.hosts.contains_key(&id.host),
     };
-    let fresh = SingletonLease::new(id, cluster.now_ms());
+    let acquirable_ms = cache.restored.as_ref().map_or(0, |_| RESTORE_WAIT_MS);
+    let nonce = RandomState::new().hash_one(());
+    let fresh = SingletonLease::new(id, status, nonce, acquirable_ms, cluster.now_ms());
 
     let mut leases = cluster.singleton_leases();
     let lease = leases
@@ -174,7 +268,7 @@ fn end_if_expired(cluster: &Cluster, application: &Application, id: LeaseId) -> 
     if lease.id != fresh.id {
         *lease = fresh;
     }
-    lease.end_if_expired(delay_ms, cluster.now_ms())
+    lease.review(status, conditions, cluster.now_ms())
 }
 
 /// The names of the processes on `host` that must be ready for the singletons to work, root causes first.
@@ -210,11 +304,15 @@ fn required_processes(application: &Application, host: &HostId) -> Vec<String> {
 /// The hosts that can take the lease, nearest to the database's primary first. Drained hosts are listed only if no
 /// other host is left.
 fn candidates(cluster: &Cluster, cache: &ResourceCache, application: &Application) -> Vec<HostId> {
+    let unit = unit_of(cache, application);
+    // The singletons could not start without their database, and would then have to move to its primary.
+    if application.spec.database && unit.is_none() {
+        return Vec::new();
+    }
+
     let next = plan(cluster, cache, application, None);
-    let home = cache
-        .referring::<UnitSpec>(&application.key())
-        .map(|unit| &unit.status.home)
-        .next();
+    let home = unit.map(|unit| &unit.status.home);
+    let primary = unit.and_then(|unit| unit.status.host_in(&unit.status.home));
     let region = |dc: &DcId| cache.datacenters.get(dc).map(|record| &record.spec.region);
 
     let mut ranked = Vec::new();
@@ -235,6 +333,7 @@ fn candidates(cluster: &Cluster, cache: &ResourceCache, application: &Applicatio
             || !host.status.phase.accepts_clients()
             || next.leaving.contains(id);
         let distance = (
+            primary != Some(id),
             home != Some(&placement.dc),
             home.and_then(region) != Some(&dc.spec.region),
         );

@@ -12,6 +12,7 @@ pub mod member_task;
 pub mod placement;
 mod receiver;
 pub mod singleton_failover;
+pub mod singleton_peers;
 
 mod storage;
 mod task;

@@ -18,6 +18,8 @@ pub enum Holder {
     None,
     /// The host does not report, but its lease has not ended.
     Silent,
+    /// The host does not report, and no peer confirms that its lease has expired.
+    Unproven,
     /// The host reports that a singleton is not ready, for this reason.
     NotReady(String),
     /// The host reports all singletons as ready.
@@ -31,6 +33,13 @@ pub struct RemedyTimer {
     moved_ms: Option<u64>,
 }
 
+impl RemedyTimer {
+    fn allows_move(self, now_ms: u64) -> bool {
+        self.moved_ms
+            .is_none_or(|moved_ms| now_ms >= moved_ms + REMEDY_INTERVAL_MS)
+    }
+}
+
 /// The observations from which the next status of an application's singletons follows.
 #[derive(Debug, Clone)]
 pub struct SingletonView {
@@ -38,6 +47,8 @@ pub struct SingletonView {
     pub is_wanted: bool,
     /// The reporting hosts that can run the singletons and are not being drained, best first.
     pub candidates: Vec<HostId>,
+    /// Whether the best candidate is in the data center of the database's primary, and the holder is not.
+    pub is_away_from_primary: bool,
     /// The state of the host that holds the lease.
     pub holder: Holder,
     /// How long the singletons may be not ready before they move to another host, in milliseconds.
@@ -56,17 +67,22 @@ impl SingletonView {
         let is_stuck = self.is_stuck(timer);
         let reason = match &self.holder {
             Holder::None => return self.elect(old, other.or(self.candidates.first())),
+            Holder::Unproven => Some(
+                "the host does not report, and may still run the singletons; reconnect the host, or remove the host if it is lost",
+            ),
             Holder::Silent => Some("the host does not report; waiting for its lease to expire"),
             Holder::NotReady(reason) => Some(reason.as_str()),
             Holder::Ready => None,
         };
 
-        let is_silent = self.holder == Holder::Silent;
+        let is_silent = matches!(self.holder, Holder::Silent | Holder::Unproven);
         let is_candidate = old
             .host
             .as_ref()
             .is_some_and(|host| self.candidates.contains(host));
-        let moves = other.is_some() && !is_silent && (is_stuck || !is_candidate);
+        // Singletons that have just left a host on which they were stuck do not return for the primary's sake.
+        let follows = self.is_away_from_primary && timer.allows_move(self.now_ms);
+        let moves = other.is_some() && !is_silent && (is_stuck || follows || !is_candidate);
         if moves && is_stuck {
             timer.moved_ms = Some(self.now_ms);
         }
@@ -93,10 +109,7 @@ impl SingletonView {
         }
 
         let since_ms = *timer.not_ready_since_ms.get_or_insert(self.now_ms);
-        self.now_ms >= since_ms + self.not_ready_ms_max
-            && timer
-                .moved_ms
-                .is_none_or(|moved_ms| self.now_ms >= moved_ms + REMEDY_INTERVAL_MS)
+        self.now_ms >= since_ms + self.not_ready_ms_max && timer.allows_move(self.now_ms)
     }
 
     fn elect(&self, old: &SingletonStatus, best: Option<&HostId>) -> SingletonStatus {
@@ -138,6 +151,7 @@ mod tests {
         };
         let view = SingletonView {
             is_wanted: true,
+            is_away_from_primary: candidates.first() == Some(&"home"),
             candidates: candidates
                 .iter()
                 .map(|host| host.parse().unwrap())
@@ -156,7 +170,14 @@ mod tests {
             (Holder::Ready, &["b", "a"][..], (Some("a"), 1, false, true)),
             (Holder::Ready, &["b"], (Some("a"), 1, true, false)),
             (Holder::Ready, &[], (Some("a"), 1, false, true)),
-            (Holder::Silent, &["b"], (Some("a"), 1, false, false)),
+            (Holder::Ready, &["home", "a"], (Some("a"), 1, true, false)),
+            (Holder::Silent, &["home"], (Some("a"), 1, false, false)),
+            (Holder::Unproven, &["b"], (Some("a"), 1, false, false)),
+            (
+                Holder::None,
+                &["home", "b"],
+                (Some("home"), 2, false, false),
+            ),
             (Holder::None, &["a", "b"], (Some("b"), 2, false, false)),
             (Holder::None, &["a"], (Some("a"), 2, false, false)),
             (Holder::None, &[], (None, 1, false, false)),

@@ -27,6 +27,9 @@ const CONFIRMATION: SignedDuration = SignedDuration::from_secs(5);
 /// tested alone, so that a long step cannot dilute a recent failure.
 const RECENT: SignedDuration = SignedDuration::from_secs(15);
 
+/// The longest measurement of a singleton before its replacement.
+const BASELINE_MAX: SignedDuration = SignedDuration::from_secs(60);
+
 /// Why a metric check has no verdict, which never counts as a pass.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum CheckError {
@@ -132,6 +135,46 @@ pub struct Observation {
     pub checks: Vec<[Option<f64>; 2]>,
     /// Why an instance of the canary has exited; `None` if no instance has exited.
     pub crash: Option<String>,
+}
+
+/// The measurements of a singleton before its replacement. The old and the new version never run together, so the
+/// analysis compares the new version with these measurements.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Baseline {
+    /// When the measurement started.
+    #[schema(value_type = String, format = DateTime)]
+    pub started_at: Timestamp,
+    /// The counts of the old version's responses.
+    pub responses: TrackSample,
+    /// The old version's value of each metric check.
+    pub checks: Vec<Option<f64>>,
+    /// Whether the measurement has ended.
+    pub is_complete: bool,
+}
+
+impl Baseline {
+    /// The identifier of the measurement's window, which precedes the windows of all steps.
+    pub fn window(&self) -> u64 {
+        self.started_at.as_millisecond().unsigned_abs()
+    }
+
+    /// Records the old version's measurements, and completes the baseline once it has enough requests, or no more time.
+    pub fn record(&mut self, spec: &AnalysisSpec, seen: Observation, now: Timestamp) {
+        self.responses = seen.stable;
+        self.checks = seen.checks.iter().map(|[_, stable]| *stable).collect();
+        self.is_complete = self.responses.requests() >= spec.min_requests.into()
+            || now.duration_since(self.started_at) >= BASELINE_MAX;
+    }
+
+    /// Puts the old version's measurements into `seen`, which has only the new version's.
+    pub fn complete(&self, mut seen: Observation) -> Observation {
+        seen.stable.clone_from(&self.responses);
+        for ([_, stable], before) in seen.checks.iter_mut().zip(&self.checks) {
+            *stable = *before;
+        }
+        seen
+    }
 }
 
 /// The result of analyzing a canary during one step of a rollout: wait, pass or fail.

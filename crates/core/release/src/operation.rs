@@ -6,7 +6,7 @@ use dujiang_types::HostId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::analysis::StepAnalysis;
+use crate::analysis::{Baseline, StepAnalysis};
 use crate::pipeline::PipelineSpec;
 use crate::release::pipeline_of;
 
@@ -103,6 +103,9 @@ pub struct RolloutProgress {
     /// The name of the recovery drill that the rollout has started, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<String>,
+    /// The measurements of the singleton that the release replaces. Absent if both versions run side by side.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
     /// The canary steps that have started.
     pub steps: Vec<StepAnalysis>,
 }

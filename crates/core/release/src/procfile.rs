@@ -26,7 +26,7 @@ pub(crate) struct CommandLine(pub(crate) Vec<String>);
 pub(crate) struct ProcessDefinition {
     pub(crate) command: CommandLine,
     instances: Option<u16>,
-    singleton: bool,
+    singleton: Option<bool>,
     schedule: Option<String>,
     timeout_s: Option<u32>,
 }

@@ -8,6 +8,7 @@ use dujiang_api::application::features::{
 };
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::member_set::MemberSetSpec;
+use dujiang_api::application::paths::Paths;
 use dujiang_api::application::process::WEB;
 use dujiang_api::application::route::RouteRule;
 use dujiang_api::postgres::options::DatabaseOptions;
@@ -131,7 +132,10 @@ pub struct Project {
     pub bucket: Option<BucketSpec>,
     volume: Option<ReplicatedVolumeSpec>,
     #[serde(default)]
-    singleton: bool,
+    paths: Paths,
+    singleton: Option<bool>,
+    #[serde(default)]
+    pub idempotent_timers: bool,
     members: Option<MemberSetSpec>,
     #[serde(default)]
     uses: BTreeMap<String, Option<String>>,
@@ -363,7 +367,8 @@ impl Project {
         InstanceTemplate {
             bucket: self.bucket,
             volume: self.volume,
-            singleton: self.singleton,
+            paths: (!self.sdk).then(|| self.paths.clone()),
+            singleton: self.singleton == Some(true),
             members: self.members.clone(),
             uses: self.uses.clone(),
             start_timeout_s: self.start_timeout_s,
@@ -404,10 +409,12 @@ impl Project {
 
         let mut parts = vec![
             // The template omits these fields if they have their defaults.
-            json!({"volume": null, "singleton": false, "start_timeout_s": null}),
+            json!({"volume": null, "start_timeout_s": null}),
             json!({"members": null, "uses": {}}),
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),
+            // `ApplicationSpec::inherit` replaces a missing value.
+            json!({"singleton": self.singleton}),
         ];
         parts.extend((!sdk).then(|| {
             json!({"autoscale": autoscale, "hostnames": hostnames, "routes": routes,
@@ -418,7 +425,9 @@ impl Project {
                 .as_ref()
                 .map(|options| json!({"database_options": options})),
         );
-        let instances = self.instances.or(self.singleton.then_some(1));
+        let instances = self
+            .instances
+            .or((self.singleton == Some(true)).then_some(1));
         parts.extend(instances.map(|count| json!({"instances": count})));
         parts.extend(
             self.hosts_per_data_center

@@ -180,6 +180,8 @@ pub enum Feature {
     RestorePrecheck,
     /// An earlier version always names the bucket in the path.
     S3Addressing,
+    /// An earlier server chooses a singleton's successor without asking the peers.
+    SingletonPromises,
 }
 
 impl Feature {
@@ -199,6 +201,7 @@ impl Feature {
             Self::ProviderName => ([0, 3, 0], "`provider_name`"),
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
+            Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
         }
     }
 }

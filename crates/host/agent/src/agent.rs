@@ -108,12 +108,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     spawn_maintenance(&mut background, &shared, &resources);
 
     let report_now = Arc::new(Notify::new());
-    background.spawn(Arc::clone(&shared.singletons).run(
-        options.dir(),
-        options.host.clone(),
-        resources.clone(),
-        report_now.clone(),
-    ));
+    let singletons = shared.singletons.clone();
+    let singletons = singletons.run(options.clone(), resources.clone(), report_now.clone());
+    background.spawn_on(singletons, lease_thread::handle());
     let stopped = Arc::new(Notify::new());
     let reporter = Reporter::new(shared.clone(), resources.clone());
     let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
@@ -305,6 +302,7 @@ impl Agent {
                 }
                 Ok(()) = self.renewals.changed() => true,
                 () = self.downloads.notified() => true,
+                () = self.shared.singletons.changed.notified() => true,
                 () = self.shared.outages.changed.notified() => true,
             };
             if is_event || !is_ready {

@@ -184,7 +184,7 @@ javac -cp '*' Ids.java"#;
 
     /// Ids of different milliseconds differ anyway, so the test also compares the ten bits that name the generator.
     #[test]
-    #[ignore = "engines: needs root to create sandboxes, and Maven"]
+    #[ignore = "full: needs root to create sandboxes, and Maven"]
     fn snowflake_libraries_tell_32_instances_apart() {
         let dir = env::temp_dir().join(format!("dujiang-snowflake-{}", std::process::id()));
         let app = dir.join("app");

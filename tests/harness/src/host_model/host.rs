@@ -87,6 +87,7 @@ struct HostState {
 struct Memory {
     sequence: u64,
     primary_epochs: BTreeMap<UnitId, Option<Epoch>>,
+    answered_inquiries: Vec<u64>,
 }
 
 /// The part of a routing table or patch that a gateway acknowledges.
@@ -234,11 +235,14 @@ impl HostState {
             .agent
             .request(Method::POST, &path)
             .body(&report);
-        if request
-            .json()
-            .await
-            .is_ok_and(|reply: AgentReply| reply.needs_work_report)
-        {
+        let Ok::<AgentReply, _>(reply) = request.json().await else {
+            return;
+        };
+
+        // A fake host gives no promises.
+        let nonces = reply.inquiries.iter().map(|inquiry| inquiry.nonce);
+        lock(&self.memory).answered_inquiries.extend(nonces);
+        if reply.needs_work_report {
             self.needs_work_report.notify_one();
         }
     }
@@ -304,6 +308,7 @@ impl HostState {
             renew,
             caches: cache_reports(&assignment, &self.options.name, &world),
             singletons: self.lease_requests(&assignment),
+            answered_inquiries: std::mem::take(&mut memory.answered_inquiries),
             replica_stats: BTreeMap::new(),
             keys: KeyReport {
                 loaded: assignment.platform.key_stamps.clone(),
@@ -331,6 +336,7 @@ impl HostState {
             let request = LeaseRequest {
                 epoch: status.epoch,
                 action,
+                peers_version: status.peers.as_ref().map_or(0, |peers| peers.version),
             };
 
             (status.host.as_ref() == Some(&self.options.name))
@@ -392,10 +398,11 @@ impl HostState {
                         waiting: false,
                         failure: crashes.then(|| "exited with status 1".to_owned()),
                         log_tail: None,
+                        crash_loop: None,
                         isolation: None,
                         database_clients: None,
                         settings_failure: None,
-                        written_files: Vec::new(),
+                        refused_writes: Vec::new(),
                         member: member.map(Box::new),
                     };
                     reports.insert(format!("{id}-{number}"), report);

@@ -94,10 +94,11 @@ impl Platform {
                     note: "probe failed".to_owned(),
                     revision: set.revision,
                     log_tail: None,
+                    crash_loop: None,
                     isolation: None,
                     database_clients: None,
                     settings_failure: self.settings_failure.clone(),
-                    written_files: Vec::new(),
+                    refused_writes: Vec::new(),
                     member: None,
                     waiting: false,
                     failure: (self.command(set) == "crash")
@@ -156,6 +157,77 @@ impl Platform {
                 .collect(),
             &status.conditions[0],
         )
+    }
+}
+
+#[test]
+fn first_instance_of_a_release_starts_alone() {
+    let started = |platform: &Platform| {
+        let application = &platform.application;
+        let newest = application.status.last_revision;
+        let mut count = 0;
+        for (dc, state) in &application.status.data_centers {
+            let sets = state.idle.into_iter().chain([state.serving]);
+            let new = sets.filter(|set| set.revision == newest);
+            count += new
+                .flat_map(|set| application.instance_numbers(&dc.into(), set))
+                .count();
+        }
+        count
+    };
+
+    let mut platform = Platform::new();
+    platform.waits_for = Some(Dependency::Database);
+    platform.run();
+    assert_eq!(started(&platform), 1);
+
+    platform.down = Some("a");
+    platform.run();
+    let first = platform.application.status.first_instance.clone();
+    assert_eq!(first.unwrap().host.unwrap().as_str(), "b");
+
+    platform.down = None;
+    platform.waits_for = None;
+    platform.run();
+    assert_eq!(started(&platform), 4);
+
+    platform.start_canary("hang");
+    let reason = platform.run().1.reason.clone();
+    assert!(reason.contains("start_timeout_s"), "{reason}");
+    assert_eq!(started(&platform), 1);
+
+    platform.start_canary("v2");
+    platform.run();
+    assert!(platform.canary_is_ready());
+    assert_eq!(started(&platform), 4);
+}
+
+#[test]
+fn singletons_workers_are_replaced_before_the_release_is_final() {
+    for (is_singleton, expected) in [(true, 1), (false, 0)] {
+        let spec = json!({"command": "v1", "data_centers": ["a"], "instances": 1, "routes": [], "singleton": is_singleton,
+            "processes": {"beat": {"command": ["b"], "singleton": true}}});
+        let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+        let mut status = json!(spec.initial_status(Timestamp::UNIX_EPOCH));
+        status["singleton"] = json!({"host": "a", "epoch": 1});
+        status["placement"] =
+            json!({"a": {"dc": "a", "has_replica": false, "cache_port": 1, "ports": [2, 3]}});
+
+        let mut platform = Platform::new();
+        let status = serde_json::from_value(status).unwrap();
+        platform.application = Application::new("shop", spec, status);
+        platform.start_canary("v2");
+        platform.run();
+
+        let application = &platform.application;
+        let dc = "a".parse().unwrap();
+        let canary = application.status.canary_in(&dc).unwrap();
+        let workers = application.workers(&(&dc).into(), canary);
+        assert_eq!(workers.len(), expected);
+
+        // The old worker stops exactly if the new worker starts.
+        let displaced = application.displaced_set(&dc, "beat");
+        assert_eq!(displaced != Some(canary), is_singleton);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Fixtures for unit tests: three data centers, one application and one unit.
 
 use dujiang_api::application::Application;
-use dujiang_api::application::instances::InstancePlacement;
+use dujiang_api::application::instances::{InstancePlacement, UniqueNumbers};
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::Unit;
 use dujiang_api::{Kind, Object, Resource};
@@ -60,9 +60,11 @@ pub(crate) fn cache() -> ResourceCache {
             has_replica: true,
             cache_port: 9004,
             ports: vec![9000, 9002, 9001, 9003],
+            numbers: UniqueNumbers::default(),
         };
         shop.status.placement.insert(host(name), placement);
     }
+    shop.status.first_instance = None;
     cache.applications.insert("shop".parse().unwrap(), shop);
 
     let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],

@@ -14,8 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::application::singleton;
-use dujiang_api::application::singleton::LeaseRequest;
+use dujiang_api::application::singleton::{Inquiry, LeaseRequest};
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
 use dujiang_api::unit::UnitSpec;
 use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
@@ -37,6 +36,7 @@ pub async fn record_agent_report(
     let dc = report.dc.clone();
     let renew = report.renew.clone();
     let requests = report.singletons.clone();
+    let inquiries = inquire(cluster, host, &report.answered_inquiries);
     let term = cluster.leader.term();
     let needs_work_report = cluster.observed().work_sessions.get(host) != Some(&report.session);
 
@@ -71,6 +71,7 @@ pub async fn record_agent_report(
     Ok(AgentReply {
         is_leader: term.is_some(),
         singletons,
+        inquiries,
         leases,
         revision,
         needs_work_report,
@@ -87,19 +88,35 @@ fn grant_singletons(
     for (uid, request) in requests {
         if let Some(term) = cluster.leader.term()
             && let Some(lease) = cluster.singleton_leases().get_mut(&uid)
-            && lease.handle(term, host, request, cluster.now_ms())
+            && let Some(ttl_ms) = lease.handle(term, host, request, cluster.now_ms())
         {
             granted.insert(
                 uid,
                 Lease {
                     epoch: request.epoch,
-                    ttl_ms: singleton::LEASE_MS,
+                    ttl_ms,
                 },
             );
         }
     }
 
     granted
+}
+
+/// Records the answers of `peer` about expired singleton leases, and returns the inquiries that are still open.
+fn inquire(cluster: &Cluster, peer: &HostId, answered: &[u64]) -> Vec<Inquiry> {
+    let Some(term) = cluster.leader.term() else {
+        return Vec::new();
+    };
+
+    let mut leases = cluster.singleton_leases();
+    let now_ms = cluster.now_ms();
+    let current = leases.values_mut().filter(|lease| lease.id.term == term);
+    let open = current.filter_map(|lease| {
+        lease.record_answers(peer, answered, now_ms);
+        lease.inquiry(peer, now_ms)
+    });
+    open.collect()
 }
 
 /// Grants a lease if the committed unit allows it. The grant is recorded before the response, so that no other replica

@@ -226,8 +226,9 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
         is_private: !spec.shares_default_host(),
         connector: spec.workload().connector(),
-        is_singleton: spec.singleton && application.is_active(),
-        has_local_cache: spec.cache.is_some_and(|cache| !cache.durable),
+        is_singleton: spec.is_singleton() && application.is_active(),
+        // The one instance of a singleton uses one cache, wherever the primary is.
+        has_local_cache: spec.cache.is_some_and(|cache| !cache.durable) && !spec.is_singleton(),
         is_in_dmz: cache.is_in_dmz(application.scope()),
         metrics: spec.metrics.clone(),
         grants: grants(cache, application),

@@ -9,7 +9,8 @@ use std::time::Duration;
 use axum::http::header;
 use dujiang_api::application::Application;
 use dujiang_api::application::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
-use dujiang_api::application::instances::UPDATED;
+use dujiang_api::application::instances::{InstanceTemplate, UPDATED};
+use dujiang_api::application::process::RELEASE;
 use dujiang_api::application::route::ANY_HOST;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Phase;
@@ -20,8 +21,9 @@ use dujiang_control_core::shares::Activity;
 use dujiang_control_core::telemetry_filter::restrict_query;
 use dujiang_control_core::{Cluster, admission, conditions, proxy};
 use dujiang_pki::anonymous_http_client;
-use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
+use dujiang_release::analysis::{Baseline, Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
+use dujiang_release::pipeline::CanaryStep;
 use dujiang_release::rollout::{Rollout, RolloutSpec};
 use dujiang_types::error::chain;
 use dujiang_types::rule::Verdict;
@@ -143,9 +145,10 @@ pub(super) async fn request(
         is_held,
     };
     let is_singleton = spec.template.singleton;
+    let has_release_command = spec.template.processes.contains_key(RELEASE);
     let rollout = admission::new_object(application.name(), spec).in_scope(application.scope());
 
-    let when = if is_held {
+    let when = if has_release_command && is_held {
         " after its release command"
     } else {
         ""
@@ -160,6 +163,64 @@ pub(super) async fn request(
     };
     operation.status.log("starting", reason, ctx.cluster.now());
     Ok(ctx.txn.save(&rollout)?)
+}
+
+/// Whether the release `template` runs instead of the application's web process, because both are singletons.
+pub(super) fn replaces_singleton(application: &Application, template: &InstanceTemplate) -> bool {
+    application.spec.is_singleton() && template.singleton
+}
+
+/// Measures a singleton that the release will replace, if the stage analyzes releases. Returns `Done` once the release
+/// may go on. The release waits meanwhile as a held canary, which makes the gateways count the responses.
+pub(super) async fn measure_baseline(
+    ctx: &mut Context,
+    records: &Records,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster.clone();
+    let application = records.application()?;
+    let is_analyzed = records.stage.steps.iter().any(CanaryStep::has_customers);
+
+    let Some(baseline) = &mut progress.baseline else {
+        if progress.is_first || !is_analyzed || progress.command_host.is_some() {
+            return Ok(Progress::Done);
+        }
+        if !replaces_singleton(
+            application,
+            &Plan::new(cluster, records).await?.spec.template(),
+        ) {
+            return Ok(Progress::Done);
+        }
+
+        if canary_of(application, &operation.metadata.uid).is_some() {
+            let baseline = Baseline {
+                started_at: cluster.now(),
+                ..Baseline::default()
+            };
+            let (rollout, _) = running(records, operation)?;
+            route(
+                ctx,
+                rollout,
+                traffic(records, 0, baseline.window(), operation),
+            )?;
+            progress.baseline = Some(baseline);
+        } else if records.rollout.is_none() {
+            request(ctx, records, true, operation).await?;
+        }
+        return Ok(Progress::Waiting);
+    };
+    if baseline.is_complete {
+        return Ok(Progress::Done);
+    }
+
+    let (_, canary) = running(records, operation)?;
+    let seen = observe(cluster, records, canary.revision, baseline.window()).await?;
+    baseline.record(&records.stage.analysis, seen, cluster.now());
+    ctx.retry_after = Some(ANALYSIS_INTERVAL);
+
+    let reason = "measuring the singleton before its replacement";
+    Ok(wait(operation, reason, cluster.now()))
 }
 
 /// Starts the release's instances as a canary beside the stable ones, and returns `Done` once all are ready. With
@@ -301,6 +362,12 @@ pub(super) fn traffic(
         window,
         ..preview(operation)
     };
+    // The new version of a singleton has all requests from its start.
+    let both = records.application.as_ref().zip(records.rollout.as_ref());
+    if count > 0 && both.is_some_and(|(old, new)| replaces_singleton(old, &new.spec.template)) {
+        traffic.percent = 100;
+    }
+
     for step in records.stage.steps.iter().take(count) {
         traffic.percent = traffic.percent.max(step.percent);
         traffic.units.extend(step.units.clone());
@@ -400,8 +467,10 @@ pub(super) async fn analyze(
                 - u64::from(unit.status.phase == Phase::Serving && unit.status.epoch.0 > 0)
         })
         .sum();
+    // Every step of a singleton's analysis already has the whole measurement of the old version.
     let baseline = count
         .checked_sub(2)
+        .filter(|_| progress.baseline.is_none())
         .map_or_default(|index| progress.steps[index].stable.clone());
 
     if let Some((current, step)) = progress
@@ -425,7 +494,10 @@ pub(super) async fn analyze(
         }
 
         ctx.retry_after = Some(ANALYSIS_INTERVAL);
-        let seen = observe(cluster, records, revision, current.window()).await?;
+        let mut seen = observe(cluster, records, revision, current.window()).await?;
+        if let Some(before) = &progress.baseline {
+            seen = before.complete(seen);
+        }
         match current.evaluate(
             &records.stage.analysis,
             step.duration_s,

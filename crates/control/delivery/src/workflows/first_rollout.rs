@@ -3,9 +3,10 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::application::{Application, ApplicationSpec};
+use dujiang_control_core::admission;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::Context;
-use dujiang_control_core::{Cluster, admission};
+use dujiang_databases::instances::reported;
 use dujiang_release::operation::RolloutProgress;
 use dujiang_types::Code;
 
@@ -43,7 +44,7 @@ pub(super) async fn remove(
     let name = application.id();
 
     // A new application of this name starts at the same revision, and would take these instances for its own.
-    if !application.status.revisions.is_empty() || has_instances(&ctx.cluster, name) {
+    if !application.status.revisions.is_empty() || !reported(&ctx.cluster, name).is_empty() {
         return Err(ApiError::new(
             Code::UnitUnavailable,
             format!("the instances of {name} are stopping"),
@@ -91,20 +92,4 @@ async fn owned_application(
             .as_ref()
             .is_some_and(|running| running.name == release)
     }))
-}
-
-fn has_instances(cluster: &Cluster, application: &str) -> bool {
-    let observed = cluster.observed();
-    let reporting = observed
-        .agents
-        .values()
-        .filter(|agent| cluster.age_ms(agent.at) <= cluster.timing().fresh_ms);
-
-    reporting
-        .flat_map(|agent| agent.report.instances.keys())
-        .any(|instance| {
-            instance
-                .rsplit_once('-')
-                .is_some_and(|(owner, _)| owner == application)
-        })
 }

@@ -334,6 +334,8 @@ impl Plan {
         let mut spec: ApplicationSpec =
             decode("spec", &with_fields(base, &project.fields(&template)))
                 .map_err(|error| vec![error])?;
+        let old = application.as_ref().map(|application| &application.spec);
+        spec.inherit(old);
 
         dujiang_applications::check_routes(&spec, None)?;
 
@@ -361,7 +363,6 @@ impl Plan {
             is_release_trusted: release.spec.trusted,
             has_isolation: has_isolation(),
         };
-        let old = application.as_ref().map(|application| &application.spec);
         if is_implicit(pipeline) {
             grants.check_deployment(&spec, old)?;
             if !release.spec.trusted

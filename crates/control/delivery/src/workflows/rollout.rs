@@ -4,7 +4,8 @@
 //! are:
 //!
 //! 1. `queue`, `check`: wait for older rollouts to the stage, and verify the release.
-//! 2. `expand`, `release`: apply the migrations that only expand the schema, and run the release command.
+//! 2. `expand`, `release`: apply the migrations that only expand the schema, and run the release command. A singleton is
+//!    measured first, because its old version stops before the analysis.
 //! 3. `start`, `verify`, `analyze`: start the release as a canary, probe it, and send it more customers step by step.
 //! 4. `switch`, `finalize`: send all customers to the canary, and wait until the old instances have stopped. `finalize`
 //!    is the point of no return.
@@ -287,7 +288,7 @@ async fn end_canary(ctx: &mut Context, progress: &RolloutProgress) -> ApiResult<
 /// stable instance is ready. An undo then keeps the canary serving.
 fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
     let Some(canary) = application.status.canary.as_ref().filter(|canary| {
-        canary.is_ready && canary.traffic.window > 0 && !replaces_singleton(application)
+        canary.is_ready && canary.traffic.window > 0 && !replaces_stable(application)
     }) else {
         return false;
     };
@@ -308,7 +309,7 @@ fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
 }
 
 /// Whether the canary runs instead of the stable web process, because both are singletons or members.
-fn replaces_singleton(application: &Application) -> bool {
+fn replaces_stable(application: &Application) -> bool {
     let status = &application.status;
     let canary = status
         .canary
@@ -316,7 +317,7 @@ fn replaces_singleton(application: &Application) -> bool {
         .and_then(|canary| status.template(canary.revision));
 
     application.spec.members.is_some()
-        || application.spec.singleton && canary.is_some_and(|template| template.singleton)
+        || canary.is_some_and(|template| canary::replaces_singleton(application, template))
 }
 
 /// Stops automatic promotion to a stage that is being rolled back.
@@ -340,6 +341,9 @@ async fn advance<P: RolloutRequest>(
     let cluster = &ctx.cluster.clone();
     let is_rollback = P::MODE == Mode::Rollback;
     let records = Records::load(cluster, params.names()).await?;
+    let application = records.application.as_ref();
+    let has_members = application.is_some_and(|application| application.spec.members.is_some());
+
     match step {
         RolloutStep::Queue if is_rollback => hold_stage(ctx, records, operation)?,
         RolloutStep::Check => check(ctx, &records, P::MODE, progress, operation).await?,
@@ -367,24 +371,26 @@ async fn advance<P: RolloutRequest>(
         }
         // An older release may not know the current schema.
         RolloutStep::Release if !is_rollback => {
+            let baseline = canary::measure_baseline(ctx, &records, progress, operation);
+            if Box::pin(baseline).await? == Progress::Waiting {
+                return Ok(Progress::Waiting);
+            }
             return release_command::run(ctx, &records, progress, operation).await;
         }
         RolloutStep::Start => {
             return canary::start(ctx, &records, progress.is_first, operation).await;
         }
         RolloutStep::Verify => return canary::probe(cluster, &records, operation).await,
-        RolloutStep::Analyze
-            if replaces_singleton(records.application()?) && !operation.status.paused =>
-        {
+        RolloutStep::Analyze if has_members && !operation.status.paused => {
             operation.status.log(
                 "not-analyzed",
-                "a singleton or a member has no canary analysis, because the old version has stopped",
+                "members have no canary analysis, because the old version has stopped",
                 cluster.now(),
             );
         }
         RolloutStep::Analyze
             if !progress.is_first
-                && !replaces_singleton(records.application()?)
+                && !has_members
                 && !is_rollback
                 && !records.application()?.spec.command.is_empty() =>
         {
@@ -401,7 +407,6 @@ async fn advance<P: RolloutRequest>(
             return gate::run(ctx, &records.release, &records.stage, progress, operation).await;
         }
         RolloutStep::Record => {
-            warn_of_written_files(cluster, &progress.application, operation);
             operation.status.log(
                 "completed",
                 format!(
@@ -428,29 +433,6 @@ async fn advance<P: RolloutRequest>(
     }
 
     Ok(Progress::Done)
-}
-
-/// Warns if an instance keeps files in its working directory, because the program may expect them to last.
-fn warn_of_written_files(cluster: &Cluster, application: &str, operation: &mut Operation) {
-    let observed = cluster.observed();
-    let mut instances = observed
-        .agents
-        .values()
-        .flat_map(|seen| &seen.report.instances);
-    let writer = instances.find(|(name, report)| {
-        !report.written_files.is_empty()
-            && name
-                .rsplit_once('-')
-                .is_some_and(|(owner, _)| owner == application)
-    });
-
-    if let Some((_, report)) = writer {
-        let files = report.written_files.join(", ");
-        let warning = format!(
-            "the program has written files in /app, which its next restart discards: {files}; keep lasting files in a volume"
-        );
-        operation.status.log("warning", warning, cluster.now());
-    }
 }
 
 /// Returns the application spec that must be stored before the rollout, so that migrations, the release command and the

@@ -160,7 +160,7 @@ fn warnings(cluster: &Cluster) -> Vec<String> {
     }
 
     for application in cache.applications.values() {
-        if application.status.placement.len() == 1 || application.spec.singleton {
+        if application.status.placement.len() == 1 || application.spec.is_singleton() {
             found.push(format!(
                 "{} runs on one host, so it is down while it restarts",
                 application.path()

@@ -18,10 +18,12 @@ use crate::application::features::{BucketSpec, ReplicatedVolumeSpec};
 use crate::application::member_set::{
     MemberBackups, MemberSetSpec, MemberSetStatus, ServiceBinding,
 };
+use crate::application::paths::{self, Paths};
 use crate::application::process::{
     GRACE_PERIOD_S_DEFAULT, ProcessSpec, START_TIMEOUT_S_DEFAULT, WEB,
 };
 use crate::application::singleton::SingletonStatus;
+use crate::application::workload::Workload;
 use crate::backup::file_backup::FileBackup;
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
@@ -71,6 +73,10 @@ pub struct InstanceTemplate {
     /// The persistent directory that the instances see at `/volume`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<ReplicatedVolumeSpec>,
+    /// The writable paths, each with its storage. If absent, the whole working directory is scratch space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, paths::PathStorage>>)]
+    pub paths: Option<Paths>,
     /// Whether the command runs once in the whole platform.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub singleton: bool,
@@ -103,15 +109,28 @@ impl InstanceTemplate {
     /// Whether the process with this name, `web` or a worker, runs once in the whole platform.
     pub fn is_singleton(&self, process: &str) -> bool {
         match self.processes.get(process) {
-            Some(spec) => spec.singleton,
+            Some(spec) => spec.is_singleton(),
             None => process == WEB && self.singleton,
         }
+    }
+
+    /// The process whose first instance starts before all others: the web process, or else a worker. Singletons do not
+    /// count, and members start together.
+    pub fn first_process(&self) -> Option<&str> {
+        let web = (!self.command.is_empty()).then_some(WEB);
+        let workers = self.processes.iter();
+        let workers = workers.filter(|(name, process)| process.worker_count(name) > 0);
+
+        let mut all = web
+            .into_iter()
+            .chain(workers.map(|(name, _)| name.as_str()));
+        all.find(|name| self.members.is_none() && !self.is_singleton(name))
     }
 
     /// Whether one host must hold the singleton lease: for a singleton, or as the only writer of the volume.
     pub fn needs_lease(&self) -> bool {
         self.singleton
-            || self.processes.values().any(|process| process.singleton)
+            || self.processes.values().any(ProcessSpec::is_singleton)
             || self.volume.is_some()
     }
 
@@ -205,6 +224,16 @@ pub struct DataCenterInstances {
     pub idle: Option<InstanceSet>,
 }
 
+/// The one instance of a new revision that starts alone, so that a migration at the program's start runs once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FirstInstance {
+    /// The revision whose other instances wait.
+    pub revision: u64,
+    /// The host that starts the instance; absent until a host has been chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostId>,
+}
+
 /// One numbered version of what an application's instances run, such as the command, environment and limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceRevision {
@@ -230,6 +259,48 @@ pub struct InstancePlacement {
     /// The ports of the web instances on this host. Each instance has two consecutive entries, so that two revisions
     /// can run side by side.
     pub ports: Vec<u16>,
+    /// The numbers that identify this host's instances in the whole platform.
+    #[serde(default, skip_serializing_if = "UniqueNumbers::is_empty")]
+    pub numbers: UniqueNumbers,
+}
+
+/// The values of `INSTANCE_NUMBER` that one host may give to an application's programs. No other host has these values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct UniqueNumbers {
+    /// The numbers of the web instances, with two consecutive entries for each instance, like the ports.
+    pub web: Vec<u16>,
+    /// The numbers of the workers, with two consecutive entries for each worker.
+    pub workers: Vec<u16>,
+    /// The numbers of release, scheduled and one-off commands.
+    pub commands: Vec<u16>,
+    /// Where the search for a free number continues. The value only grows, so the highest value of all hosts counts.
+    pub cursor: u64,
+}
+
+impl UniqueNumbers {
+    /// The file in an application's directory in which the agent lists each program's number by its working directory.
+    pub const FILE: &str = "numbers.json";
+
+    /// Whether the host has no numbers, as under a control plane of version 0.2.
+    pub fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
+    }
+
+    /// All numbers of the host.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        let all = self.web.iter().chain(&self.workers).chain(&self.commands);
+        all.copied()
+    }
+
+    /// The unique number of the web instance or worker with this number on its host; `None` until one is allocated.
+    pub fn of_instance(&self, number: u16) -> Option<u16> {
+        let (numbers, number) = match number.checked_sub(FIRST_WORKER) {
+            Some(worker) => (&self.workers, worker),
+            None => (&self.web, number),
+        };
+        numbers.get(InstancePlacement::index(number)).copied()
+    }
 }
 
 impl InstancePlacement {
@@ -238,15 +309,17 @@ impl InstancePlacement {
 
     /// The port of the instance with this number; `None` for a worker, and until one is allocated.
     pub fn port(&self, number: u16) -> Option<u16> {
-        let instance = usize::from(number % INSTANCES_MAX);
-        let set = usize::from(number / INSTANCES_MAX);
         if number >= FIRST_WORKER {
             return None;
         }
 
-        self.ports
-            .get(instance * Self::PORTS_PER_INSTANCE + set)
-            .copied()
+        self.ports.get(Self::index(number)).copied()
+    }
+
+    /// The position of an instance in a list that has one entry for each instance of each of the two sets.
+    fn index(number: u16) -> usize {
+        let instance = usize::from(number % INSTANCES_MAX);
+        instance * Self::PORTS_PER_INSTANCE + usize::from(number / INSTANCES_MAX)
     }
 }
 
@@ -278,6 +351,9 @@ pub struct ApplicationStatus {
     /// The revision of a canary whose release command has not succeeded. Its instances do not start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_revision: Option<u64>,
+    /// The instance that must become ready before the other instances of its revision start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_instance: Option<FirstInstance>,
     /// The revision that is being rolled out, or was rolled out last. Absent unless the application has singletons.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target_revision: Option<u64>,
@@ -357,14 +433,18 @@ impl ApplicationStatus {
     }
 
     /// Returns the number of the revision that runs `template`, and adds a revision if there is none. `generation` is
-    /// the generation of the application's spec.
-    pub fn revision_for(&mut self, template: &InstanceTemplate, generation: u64) -> u64 {
-        if let Some(known) = self
-            .revisions
-            .iter()
-            .find(|known| known.number > self.retired_revision && known.template == *template)
-        {
-            return known.number;
+    /// the generation of the application's spec, and `workload` is the application's form.
+    pub fn revision_for(
+        &mut self,
+        template: &InstanceTemplate,
+        workload: Workload<'_>,
+        generation: u64,
+    ) -> u64 {
+        let same = self.revisions.iter();
+        let newest = same.filter(|known| known.template == *template);
+        let newest = newest.map(|known| known.number).max();
+        if let Some(number) = newest.filter(|number| *number > self.retired_revision) {
+            return number;
         }
 
         let number = generation.max(self.last_revision + 1);
@@ -373,7 +453,34 @@ impl ApplicationStatus {
             number,
             template: template.clone(),
         });
+
+        // A restart runs the same code, which has nothing to migrate.
+        if newest.is_none() && !workload.ships_migrations() && template.first_process().is_some() {
+            self.first_instance = Some(FirstInstance {
+                revision: number,
+                host: None,
+            });
+        }
         number
+    }
+
+    /// The part of `numbers`, the instances of a process in `set` on `host`, that does not wait for the first instance.
+    pub(crate) fn startable(
+        &self,
+        host: &HostId,
+        set: InstanceSet,
+        process: &str,
+        numbers: Range<u16>,
+    ) -> Range<u16> {
+        match &self.first_instance {
+            Some(first) if first.revision == set.revision && !self.is_singleton(set, process) => {
+                let template = self.template(set.revision);
+                let is_first = first.host.as_ref() == Some(host)
+                    && template.and_then(InstanceTemplate::first_process) == Some(process);
+                numbers.start..numbers.end.min(numbers.start + u16::from(is_first))
+            }
+            _ => numbers,
+        }
     }
 
     /// Whether any revision of the application needs the singleton lease.

@@ -1,9 +1,11 @@
 //! The spec of an application, and everything that describes its instances.
 
 pub mod canary;
+mod defaults;
 pub mod features;
 pub mod instances;
 pub mod member_set;
+pub mod paths;
 pub mod process;
 pub mod relay;
 pub mod route;
@@ -29,6 +31,7 @@ use crate::application::instances::{
     InstanceTemplate, ReleaseRef, WorkerGroup,
 };
 use crate::application::member_set::{MemberSetSpec, PublishedPort};
+use crate::application::paths::Paths;
 use crate::application::process::{ProcessSpec, WEB};
 use crate::application::route::{ANY_HOST, RouteLimits, RouteRule};
 use crate::application::workload::Workload;
@@ -43,7 +46,6 @@ pub type Application = Resource<ApplicationSpec, ApplicationStatus>;
 /// A service that the platform runs and routes requests to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct ApplicationSpec {
     /// Executable of the web process; empty if there is none. A bare name is looked up in the directory of `dujiang`, then in `PATH`.
     pub command: String,
@@ -101,9 +103,16 @@ pub struct ApplicationSpec {
     /// A persistent directory at `/volume`. Removing this field keeps the `ReplicatedVolume`. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<ReplicatedVolumeSpec>,
-    /// Whether the web process runs once in the whole platform, instead of on each host. Not with the SDK.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub singleton: bool,
+    /// The writable paths, each with its storage. All other files are read-only. An application whose stored spec lacks
+    /// this field can write its whole working directory. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, paths::PathStorage>>)]
+    pub paths: Option<Paths>,
+    /// Whether the web process, and by default each worker, runs once in the whole platform instead of on each host.
+    /// If omitted, an existing application keeps its value. A new application is a singleton, unless it has `sdk`,
+    /// `members` or a route with a `key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub singleton: Option<bool>,
     /// Runs the command as one member in each data center, with a stable address and a local volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSetSpec>,
@@ -186,7 +195,7 @@ impl Application {
             .status
             .template(set.revision)
             .map_or(&self.spec.command, |template| &template.command);
-        set.numbers(
+        let numbers = set.numbers(
             if command.is_empty() || !self.status.has_process_on(host, set, WEB) {
                 0
             } else if self.status.is_singleton(set, WEB) {
@@ -194,33 +203,32 @@ impl Application {
             } else {
                 self.spec.instances
             },
-        )
+        );
+        self.status.startable(host, set, WEB, numbers)
     }
 
-    /// The worker processes that `set` runs on `host`, each with its command and instance numbers. A canary
-    /// has no workers, because no route could limit their share of the jobs.
+    /// The worker processes that `set` runs on `host`, each with its command and instance numbers. A canary has no
+    /// workers, because no route could limit their share of the jobs. The exception is a singleton's next version, which
+    /// replaces the web process and the workers together.
     pub fn workers(&self, host: &HostId, set: InstanceSet) -> Vec<WorkerGroup<'_>> {
         let Some(InstancePlacement { dc, .. }) = self.status.placement.get(host) else {
             return Vec::new();
         };
 
-        let processes = match self.status.template(set.revision) {
-            None => &self.spec.processes,
-            Some(template)
-                if self.status.instances_in(dc).serving == set
-                    || *template == self.spec.template() =>
-            {
-                &template.processes
-            }
-            Some(_) => return Vec::new(),
-        };
+        let serving = self.status.instances_in(dc).serving;
+        let template = self.status.template(set.revision);
+        let processes = template.map_or(&self.spec.processes, |template| &template.processes);
+        let is_final =
+            set == serving || template.is_none_or(|template| *template == self.spec.template());
 
         let mut groups = Vec::new();
         let mut first = FIRST_WORKER + set.first;
         for (name, process) in processes {
             let numbers = first..first.saturating_add(process.worker_count(name));
             first = numbers.end;
-            if !numbers.is_empty() && self.status.has_process_on(host, set, name) {
+            let numbers = self.status.startable(host, set, name, numbers);
+            let runs = is_final || self.displaced_set(dc, name) == Some(serving);
+            if runs && !numbers.is_empty() && self.status.has_process_on(host, set, name) {
                 groups.push(WorkerGroup {
                     name,
                     command: &process.command,
@@ -251,9 +259,11 @@ impl Application {
             return None;
         }
 
-        // A canary has no workers until it is promoted.
-        let may_start = !self.is_held(idle)
-            && (process == WEB || status.template(idle.revision) == Some(&self.spec.template()));
+        // The canary of an application with several instances has no workers until it is promoted.
+        let has_workers = status.template(idle.revision).is_some_and(|template| {
+            template.first_process().is_none() || *template == self.spec.template()
+        });
+        let may_start = !self.is_held(idle) && (process == WEB || has_workers);
         let takes_over = may_start && status.target_revision == Some(idle.revision);
         Some(if takes_over { serving } else { idle })
     }
@@ -339,12 +349,22 @@ impl Application {
 impl ApplicationSpec {
     /// The form in which the application runs. Admission refuses a spec that asks for two forms.
     pub fn workload(&self) -> Workload<'_> {
-        match (&self.members, self.sdk, self.singleton) {
+        match (&self.members, self.sdk, self.is_singleton()) {
             (Some(members), _, _) => Workload::Members(members),
             (None, true, _) => Workload::Sdk,
             (None, false, true) => Workload::Singleton,
             (None, false, false) => Workload::Instances,
         }
+    }
+
+    /// Whether the application has a web process that runs once in the whole platform.
+    pub fn is_singleton(&self) -> bool {
+        self.singleton == Some(true) && !self.command.is_empty()
+    }
+
+    /// Whether the web process and all workers are singletons.
+    pub fn runs_on_one_host(&self) -> bool {
+        self.total_instance_count(2) == self.total_instance_count(1)
     }
 
     /// Whether the application is only a placeholder, which holds configuration and secrets until its first deployment.
@@ -397,8 +417,9 @@ impl ApplicationSpec {
 
     /// The number of the application's web instances and workers on `hosts` hosts together. A singleton counts once.
     pub fn total_instance_count(&self, hosts: u64) -> u64 {
-        let workers = self.processes.values().filter(|process| process.singleton);
-        let singletons = workers.count() as u64 + u64::from(self.singleton);
+        let workers = self.processes.values();
+        let singletons = workers.filter(|process| process.is_singleton()).count() as u64
+            + u64::from(self.is_singleton());
 
         hosts * self.instance_count().saturating_sub(singletons) + hosts.min(1) * singletons
     }
@@ -453,7 +474,8 @@ impl ApplicationSpec {
         InstanceTemplate {
             bucket: self.bucket,
             volume: self.volume,
-            singleton: self.singleton,
+            paths: self.paths.clone(),
+            singleton: self.is_singleton(),
             members: self.members.clone(),
             uses: self.uses.clone(),
             start_timeout_s: self.start_timeout_s,

@@ -22,8 +22,8 @@ pub const TIMEOUT_S_DEFAULT: u32 = 3_600;
 /// The largest `timeout_s`, in seconds, that an application may set for its release command or a scheduled command.
 pub const TIMEOUT_S_MAX: u32 = 86_400;
 /// The time for which a worker must have run to count as ready, as with Kubernetes' `minReadySeconds`. A worker has no
-/// readiness probe.
-pub const WORKER_MIN_READY: std::time::Duration = std::time::Duration::from_secs(3);
+/// readiness probe, and can fail after ten seconds of imports. An agent shortens the time for a worker that waits for work.
+pub const WORKER_MIN_READY: std::time::Duration = std::time::Duration::from_secs(15);
 
 /// A process besides the web process: the release command if it is named `release`, a scheduled command if it has a
 /// schedule, and otherwise a worker.
@@ -35,9 +35,10 @@ pub struct ProcessSpec {
     /// The number of instances of a worker process on each host. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u16>,
-    /// Whether the worker runs once in the whole platform, instead of on each host.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub singleton: bool,
+    /// Whether the worker runs once in the whole platform, instead of on each host. If omitted, an existing worker
+    /// keeps its value, and a new worker follows its application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub singleton: Option<bool>,
     /// A cron expression in UTC: five fields, or six that start with the second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
@@ -47,6 +48,11 @@ pub struct ProcessSpec {
 }
 
 impl ProcessSpec {
+    /// Whether the process is a worker that runs once in the whole platform.
+    pub fn is_singleton(&self) -> bool {
+        self.singleton == Some(true)
+    }
+
     /// Whether the process with this name is a worker, which runs permanently: it is not the release command, and has
     /// no schedule.
     pub fn is_worker(&self, name: &str) -> bool {

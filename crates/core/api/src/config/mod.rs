@@ -1,8 +1,8 @@
 //! The `Config` and `Secret` kinds: settings that an application's instances reload while they run.
 
 pub mod documents;
-pub mod secret_names;
 pub mod escaping;
+pub mod secret_names;
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use dujiang_types::{FieldErrors, ObjectMeta, ScopeLevel};
 use jiff::Timestamp;
 
 use crate::application::instances::{
-    ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
+    ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceSet,
 };
 use crate::application::route::{ANY_HOST, KeyForm, KeySource, RouteRule, SessionAffinity};
 use crate::application::{Application, ApplicationSpec};
@@ -91,19 +91,16 @@ impl Kind for ApplicationSpec {
             },
             idle: None,
         };
-        ApplicationStatus {
-            revisions: vec![InstanceRevision {
-                number: 1,
-                template: self.template(),
-            }],
-            last_revision: 1,
+        let mut status = ApplicationStatus {
             data_centers: self
                 .data_centers
                 .iter()
                 .map(|dc| (dc.clone(), instances))
                 .collect(),
             ..ApplicationStatus::default()
-        }
+        };
+        status.revision_for(&self.template(), self.workload(), 1);
+        status
     }
 
     fn validate(

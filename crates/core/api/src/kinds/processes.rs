@@ -46,7 +46,9 @@ pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         format!("at most {INSTANCES_MAX} workers can run on each host"),
     );
     errors.require(
-        spec.worker_count() == 0 || spec.cache.is_none_or(|cache| cache.durable),
+        spec.worker_count() == 0
+            || spec.runs_on_one_host()
+            || spec.cache.is_none_or(|cache| cache.durable),
         "spec.cache",
         "workers run in every data center, and share only a durable cache; set `durable: true`",
     );
@@ -87,9 +89,9 @@ fn validate_process(name: &str, process: &ProcessSpec, errors: &mut FieldErrors)
     );
 
     errors.require(
-        !process.singleton || process.worker_count(name) == 1,
+        !process.is_singleton() || process.worker_count(name) == 1,
         field,
-        "only a worker with one instance can be a singleton",
+        "only a worker with one instance can be a singleton; if several may run at once, add `singleton: false` to this process",
     );
     if process.is_worker(name) {
         errors.require(

@@ -64,21 +64,16 @@ fn validate_sdk(spec: &ApplicationSpec, errors: &mut FieldErrors) {
 
 fn validate_singleton(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     errors.require(
-        !spec.command.is_empty() && spec.instances == 1 && spec.autoscale.is_none(),
+        spec.instances == 1 && spec.autoscale.is_none(),
         "spec.singleton",
-        "needs a web process with `instances: 1` and without `autoscale`",
+        "the application is a singleton, which has `instances: 1` and no `autoscale`; if several copies of the program may run at once, add `singleton: false`",
     );
 
-    // Both of these features send requests to the host of the database's primary, which may have no instance.
+    // Such a route sends requests to the host of each unit's primary, which may have no instance.
     errors.require(
         spec.routes.iter().all(|route| route.key == KeySource::None),
         "spec.routes",
         "a route cannot have a `key` if the application is a singleton",
-    );
-    errors.require(
-        spec.cache.is_none_or(|cache| cache.durable),
-        "spec.cache",
-        "a singleton needs `durable: true`",
     );
 }
 
@@ -92,7 +87,7 @@ fn validate_members(spec: &ApplicationSpec, errors: &mut FieldErrors) {
 
     let fields = [
         ("spec.sdk", spec.sdk),
-        ("spec.singleton", spec.singleton),
+        ("spec.singleton", spec.singleton == Some(true)),
         ("spec.volume", spec.volume.is_some()),
         ("spec.database", spec.database),
         ("spec.cache", spec.cache.is_some()),

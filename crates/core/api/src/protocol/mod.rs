@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::application::singleton::LeaseRequest;
+use crate::application::singleton::{Inquiry, LeaseRequest};
 use crate::host::HostSpec;
 use crate::host::etcd_member::MemberReport;
 use crate::protocol::report::{GatewayReport, InstanceReport, ReplicaReport};
@@ -49,6 +49,9 @@ pub struct AgentReport {
     /// The requests for singleton leases, by application UID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub singletons: BTreeMap<String, LeaseRequest>,
+    /// The nonces of the leader's inquiries about hosts to which this agent had no promise in force.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub answered_inquiries: Vec<u64>,
     /// The transaction and connection counts of each replica on the host, by unit.
     #[serde(default)]
     pub replica_stats: BTreeMap<UnitId, ReplicaStats>,
@@ -80,6 +83,9 @@ pub struct AgentReply {
     /// The granted singleton leases, by application UID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub singletons: BTreeMap<String, Lease>,
+    /// The leader's questions about singleton leases that this agent's promises may have extended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inquiries: Vec<Inquiry>,
     /// Latest store revision, by which an agent detects a stale watch.
     pub revision: Revision,
     /// Whether the server lacks the work report of the agent's session, as it does after a restart.

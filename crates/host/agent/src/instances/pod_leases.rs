@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::application::singleton::LEASE_MS;
+use dujiang_api::application::singleton::LEASE_MS_MAX;
 use dujiang_api::bindings::POD_MEMBER_PORT;
 use dujiang_kubernetes::{SingletonPod, SingletonProcess};
 use dujiang_members::{LeaseClaim, LeaseGrant, Server, read_message, write_message};
@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a sidecar may take for its TLS handshake, and for its next claim.
 const SIDECAR_TIMEOUT: Duration = Duration::from_secs(3);
 
-const _: () = assert!(LEASE_MS <= GRANT_MS_MAX);
+const _: () = assert!(LEASE_MS_MAX <= GRANT_MS_MAX);
 
 /// Answers the claims of the host's singleton Pods.
 #[derive(Debug, Clone)]

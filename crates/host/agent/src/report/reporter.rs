@@ -17,11 +17,12 @@
 //! A report never waits for the previous response, so a lost packet or a slow server costs only one of several chances
 //! to renew a lease. All of this runs on the lease thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dujiang_api::application::singleton::{Inquiry, SingletonPromiseRequest};
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
@@ -38,6 +39,7 @@ use crate::assignment::ResourceCache;
 use crate::control_plane::endpoint::Endpoint;
 use crate::replica::handle::ReplicaHandle;
 use crate::shared::Shared;
+use crate::singleton::promises;
 
 /// The minimum time between two reports, per replica on the host. The spacing batches changes that occur together. A
 /// move waits for several reports in a row, so hosts with few replicas, whose reports are small, use a shorter spacing.
@@ -93,6 +95,9 @@ pub(crate) struct Reporter {
     /// Whether the control plane's leader currently accepts the agent's reports. Only changes of this state are logged.
     connected: bool,
     rounds: JoinSet<()>,
+    singleton_rounds: JoinSet<()>,
+    /// The answers to the leader's inquiries that the next report carries.
+    answered_inquiries: Vec<u64>,
 }
 
 impl Reporter {
@@ -107,6 +112,8 @@ impl Reporter {
             errors: BTreeMap::new(),
             connected: true,
             rounds: JoinSet::new(),
+            singleton_rounds: JoinSet::new(),
+            answered_inquiries: Vec::new(),
         }
     }
 
@@ -156,6 +163,7 @@ impl Reporter {
     /// Sends a report to every control server, so that followers are ready to take over.
     fn report(&mut self) {
         self.fall_back_to_peers();
+        self.extend_singleton_leases();
         let Some((report, sent_ms)) = self.build_report() else {
             return;
         };
@@ -222,14 +230,9 @@ impl Reporter {
             renew.extend(epoch.map(|epoch| (handle.unit.clone(), epoch)));
         }
 
-        // A lost host neither renews nor releases a lease, so the leases of a drill's environment must expire too.
         let mut singletons = self.shared.singletons.requests();
-        let outages = self.shared.outages.environments();
-        for application in resources.applications.values() {
-            if outages.contains(application.scope()) {
-                singletons.remove(&application.metadata.uid);
-            }
-        }
+        let drilled = self.drilled_applications();
+        singletons.retain(|uid, _| !drilled.contains(uid));
 
         self.sequence += 1;
         let report = AgentReport {
@@ -243,6 +246,7 @@ impl Reporter {
             caches: lock(&self.shared.caches.reports).clone(),
             renew,
             singletons,
+            answered_inquiries: std::mem::take(&mut self.answered_inquiries),
             replica_stats: stats,
             keys: self.shared.loaded_keys.report(
                 resources
@@ -261,6 +265,50 @@ impl Reporter {
         Some((Arc::new(report), boottime_ms()))
     }
 
+    /// The UIDs of the applications that a recovery drill keeps down. A lost host neither renews nor releases a lease, so
+    /// their singleton leases must expire too.
+    fn drilled_applications(&self) -> BTreeSet<String> {
+        let outages = self.shared.outages.environments();
+        let resources = self.resources.borrow();
+        let applications = resources.applications.values();
+
+        applications
+            .filter(|application| outages.contains(application.scope()))
+            .map(|application| application.metadata.uid.clone())
+            .collect()
+    }
+
+    /// Asks for promises in the background, if the leader has not renewed a singleton lease in time.
+    fn extend_singleton_leases(&mut self) {
+        while self.singleton_rounds.try_join_next().is_some() {}
+
+        let began_ms = boottime_ms();
+        let mut expiring = self.shared.singletons.expiring(began_ms);
+        let drilled = self.drilled_applications();
+        expiring.retain(|held| !drilled.contains(&held.uid));
+
+        if !expiring.is_empty() && self.singleton_rounds.len() <= ROUNDS_MAX {
+            let store_generation = self.resources.borrow().platform.store_generation;
+            self.singleton_rounds.spawn(promises::extend(
+                Arc::clone(&self.shared.singletons),
+                self.shared.promises.clone(),
+                SingletonPromiseRequest { store_generation },
+                expiring,
+                began_ms,
+            ));
+        }
+    }
+
+    /// Notes, for the next report, each inquiry about a host to which no promise is in force.
+    fn answer(&mut self, inquiries: &[Inquiry]) {
+        let promises = lock(&self.shared.singletons.promises);
+        let free = inquiries
+            .iter()
+            .filter(|inquiry| !promises.binds(&inquiry.holder, boottime_ms()));
+        self.answered_inquiries
+            .extend(free.map(|inquiry| inquiry.nonce));
+    }
+
     /// Waits for the next response of any control server to one of the agent's reports. Cancelling the wait loses no
     /// response.
     async fn next_response(&mut self) -> Option<ReportResponse> {
@@ -268,7 +316,7 @@ impl Reporter {
     }
 
     /// Handles a control server's response to a report, and applies the leases that the leader has granted. Returns
-    /// true if the next report should be sent early, because this server was too busy for the last report.
+    /// true if the next report should be sent early: this server was too busy for the last report, or awaits an answer.
     ///
     /// Only the server that has missed a report may bring the next report forward. An unreachable server misses every
     /// report, so the responses of the other servers would cause reports without a pause.
@@ -294,7 +342,7 @@ impl Reporter {
             Err(error) => drop(self.errors.insert(response.server.url(), chain(&error))),
         }
 
-        response.server.has_missed_report()
+        response.server.has_missed_report() || !self.answered_inquiries.is_empty()
     }
 
     fn handle_leader_reply(&mut self, reply: AgentReply, sent_ms: u64) {
@@ -320,6 +368,7 @@ impl Reporter {
         }
 
         self.shared.singletons.grant(reply.singletons, sent_ms);
+        self.answer(&reply.inquiries);
 
         let handles = self.shared.handles();
         for (unit, lease) in reply.leases {
@@ -550,6 +599,7 @@ mod tests {
         }
         Json(AgentReply {
             singletons: BTreeMap::new(),
+            inquiries: Vec::new(),
             is_leader: true,
             leases: BTreeMap::new(),
             revision: Revision(1),

@@ -14,11 +14,14 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use dujiang_api::application::singleton::SingletonPromiseRequest;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
+use dujiang_service::clock::boottime_ms;
 use dujiang_service::http::{Limits, Server, problem_response};
-use dujiang_service::metrics;
+use dujiang_service::{lock, metrics};
 use dujiang_types::{Code, Problem, UnitId};
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -30,6 +33,7 @@ use crate::diagnosis;
 use crate::etcd_member::MEMBER_PATH;
 use crate::keys::jwks;
 use crate::shared::Shared;
+use crate::singleton::promises::PROMISE_PATH;
 use crate::tasks::builds;
 
 /// The size limit of a request body to the agent. A promise request has less than 200 bytes.
@@ -84,6 +88,7 @@ fn router(app: App) -> Router {
         .route_layer(from_fn_with_state(app.clone(), leave_lease_thread))
         .route(MEMBER_PATH, get(member))
         .route("/v1/promises", post(promise))
+        .route(PROMISE_PATH, post(singleton_promise))
         .fallback(|| async {
             problem_response(&Problem::new(
                 Code::RouteUnknown,
@@ -156,37 +161,57 @@ async fn member(State(app): State<App>) -> Response {
     }
 }
 
+/// Reads the body of a request that only an agent may send.
+async fn agent_request<T: DeserializeOwned>(peer: &Peer, request: Request) -> Result<T, Problem> {
+    if peer.name.role() != Role::Agent {
+        let detail = format!("{} is not an agent", peer.name);
+        return Err(Problem::new(Code::Forbidden, detail));
+    }
+
+    match timeout(BODY_TIMEOUT, Json::<T>::from_request(request, &())).await {
+        Ok(Ok(Json(body))) => Ok(body),
+        Ok(Err(invalid)) if invalid.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+            Err(Problem::new(Code::RequestTooLarge, invalid.body_text()))
+        }
+        Ok(Err(invalid)) => Err(Problem::new(Code::RequestInvalid, invalid.body_text())),
+        Err(_) => Err(Problem::new(
+            Code::RequestIncomplete,
+            "the body took too long to arrive",
+        )),
+    }
+}
+
+/// Promises to tell the leader that the caller's singletons may still run. The promise concerns only the caller's own
+/// host, so any agent of the platform may ask.
+async fn singleton_promise(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+) -> Response {
+    let body: SingletonPromiseRequest = match agent_request(&peer, request).await {
+        Ok(body) => body,
+        Err(problem) => return problem_response(&problem),
+    };
+
+    let own = app.resources.borrow().platform.store_generation;
+    let mut promises = lock(&app.shared.singletons.promises);
+    let give = |host| promises.give(host, body.store_generation, own, boottime_ms());
+    if peer.name.host().is_some_and(give) {
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        let detail = format!("{} follows a control store that was replaced", peer.name);
+        problem_response(&Problem::new(Code::Rejected, detail))
+    }
+}
+
 async fn promise(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
     request: Request,
 ) -> Response {
-    if peer.name.role() != Role::Agent {
-        return problem_response(&Problem::new(
-            Code::Forbidden,
-            format!("{} is not an agent", peer.name),
-        ));
-    }
-
-    let result = timeout(
-        BODY_TIMEOUT,
-        Json::<PromiseRequest>::from_request(request, &()),
-    )
-    .await;
-    let promise = match result {
-        Ok(Ok(Json(promise))) => promise,
-        Ok(Err(invalid)) if invalid.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            return problem_response(&Problem::new(Code::RequestTooLarge, invalid.body_text()));
-        }
-        Ok(Err(invalid)) => {
-            return problem_response(&Problem::new(Code::RequestInvalid, invalid.body_text()));
-        }
-        Err(_) => {
-            return problem_response(&Problem::new(
-                Code::RequestIncomplete,
-                "the body took too long to arrive",
-            ));
-        }
+    let promise: PromiseRequest = match agent_request(&peer, request).await {
+        Ok(promise) => promise,
+        Err(problem) => return problem_response(&problem),
     };
 
     if peer.name.dc() != Some(&promise.dc) {

@@ -322,7 +322,7 @@ fn derive_fields(
         let worker = json!({
             "command": command,
             "instances": fields.remove("instances"),
-            "singleton": fields.remove("singleton").unwrap_or(json!(false)),
+            "singleton": fields.get("singleton"),
         });
         fields.entry("processes").or_insert(Value::Null)["java"] = worker;
     } else {

@@ -91,7 +91,7 @@ fn spring_boot_module_becomes_an_ordinary_project() {
     assert_eq!(web.configuration["application.yml"], "a: b");
 
     let consumer = assemble("module: web, singleton: true").project.template();
-    assert!(consumer.command.is_empty() && consumer.processes["java"].singleton);
+    assert!(consumer.command.is_empty() && consumer.processes["java"].is_singleton());
 }
 
 #[test]

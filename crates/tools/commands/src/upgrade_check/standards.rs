@@ -13,7 +13,7 @@ use dujiang_client::{Client, Method};
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{Release, ReleaseSpec};
 use dujiang_standards::{
-    Enforcement, Rulebook, SourceOptions, StandardSpec, Subject, WaiverSpec, built_in,
+    Category, Enforcement, Rulebook, SourceOptions, StandardSpec, Subject, WaiverSpec, built_in,
     subjects_of_files,
 };
 use dujiang_types::Failure;
@@ -30,13 +30,14 @@ const FINDINGS_SHOWN: usize = 3;
 /// The length of the start of a package that holds all metadata, which has at most 32 MiB.
 const PACKAGE_START_BYTES: usize = 40 << 20;
 
-/// The standards that the new version enforces by itself, with the platform's waivers. A standard that a user has changed
+/// The standards about security that the new version enforces by itself, with the platform's waivers. A standard that a user has changed
 /// stays as it is.
 fn rulebook(resources: &[Document]) -> Rulebook {
     let mut standards = built_in();
     standards.retain(|name, standard| {
         let stored = of_kind::<StandardSpec>(resources).find(|stored| stored.name() == name);
         standard.enforcement == Enforcement::Enforce
+            && standard.category == Category::Security
             && stored.is_none_or(|stored| stored.metadata.generation == 1)
     });
 

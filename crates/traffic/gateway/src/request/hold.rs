@@ -74,8 +74,8 @@ impl Hold {
                 (since + worker.limits.hold_max).min(context.started + TOTAL_MAX)
             }
             Deadline::FromHold => {
-                let busy_max = busy_wait_max(route, &problem).unwrap_or_default();
-                since + busy_max.max(SIDECAR_HOLD_MAX)
+                let wait_max = instance_wait_max(route, &problem).unwrap_or_default();
+                since + wait_max.max(SIDECAR_HOLD_MAX)
             }
         };
         let remaining = until.saturating_duration_since(Instant::now());
@@ -110,6 +110,18 @@ impl Hold {
     }
 }
 
+/// How long a request may wait for an instance that is busy, or for a singleton's successor. `None` if there is no such
+/// instance to wait for.
+pub(super) fn instance_wait_max(route: &Route, problem: &Problem) -> Option<Duration> {
+    let application = route.application();
+    let is_singleton = application.is_some_and(|application| application.is_singleton);
+
+    busy_wait_max(route, problem).or_else(|| {
+        let timeout = route.limits.timeout_s.map_or_default(seconds);
+        is_singleton.then(|| timeout.max(SIDECAR_HOLD_MAX))
+    })
+}
+
 /// Waits until a held request may be forwarded, for at most `release_wait_max`. The turn ends when the result is dropped.
 ///
 /// If all held requests were forwarded at once, each request would open a TLS connection to the new home, and the first
@@ -137,7 +149,7 @@ pub(super) fn is_on_hold(route: &Route) -> bool {
 
 /// How long a request may wait if `problem` says that the application's programs are busy: the route's timeout, as if
 /// the request were in a program's own queue. Returns `None` for any other problem, or if the route sets no timeout.
-pub(super) fn busy_wait_max(route: &Route, problem: &Problem) -> Option<Duration> {
+fn busy_wait_max(route: &Route, problem: &Problem) -> Option<Duration> {
     let is_busy =
         route.profile().retry.waits_while_busy && problem.platform_code() == Some(Code::Overloaded);
     if is_busy {

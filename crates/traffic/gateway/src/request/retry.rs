@@ -15,12 +15,11 @@ use http::{Response, StatusCode};
 
 use super::attempt::attempt;
 use super::context::{RequestContext, Route};
-use super::hold::{Hold, await_turn, backoff, busy_wait_max, is_on_hold};
+use super::hold::{Hold, await_turn, backoff, instance_wait_max, is_on_hold};
 use super::outcome::{AttemptResult, is_refusal};
 use super::outgoing::UpstreamRequest;
 use super::route;
 use crate::downstream::response_body::{ResponseBody, problem_response};
-use crate::limits::SIDECAR_HOLD_MAX;
 use crate::message::sanitize::ValidRequest;
 use crate::problem;
 
@@ -116,14 +115,8 @@ fn may_repeat_unanswered(
 
 /// Whether a request that is routed to no unit gets the retry with the number `retry`, counted from 0.
 fn may_retry_keyless(route: &Route, problem: &Problem, retry: u32, failed_at: Instant) -> bool {
-    let is_singleton = route
-        .application()
-        .is_some_and(|application| application.is_singleton);
-
-    match busy_wait_max(route, problem) {
+    match instance_wait_max(route, problem) {
         Some(max) => failed_at.elapsed() < max,
-        // A singleton has no instance between its stop and the start of its successor.
-        None if is_singleton => failed_at.elapsed() < SIDECAR_HOLD_MAX,
         None => retry < route.profile().retry.keyless_retries_max,
     }
 }

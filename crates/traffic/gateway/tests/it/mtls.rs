@@ -142,7 +142,8 @@ async fn applications_cannot_pose_as_gateways() {
         ),
         (Some("unit-1"), Some("1"))
     );
-    assert_eq!(received.header("x-forwarded-for"), Some("127.0.0.1"));
+    // A caller of the same environment may name its own client, but nothing else.
+    assert_eq!(received.header("x-forwarded-for"), Some("9.9.9.9"));
     assert_eq!(there.requests().len(), 1);
 }
 

@@ -22,7 +22,7 @@ use crate::program::pod_lease::PodLease;
 /// The size limit of the launcher's answer, in bytes.
 const OUTCOME_BYTES_MAX: u64 = 4 << 20;
 /// How often the lease's deadline is passed to the launcher.
-const EXTEND_INTERVAL: Duration = Duration::from_millis(500);
+const EXTEND_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the launcher may take to confirm that it has killed the program.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 

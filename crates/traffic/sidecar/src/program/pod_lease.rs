@@ -22,7 +22,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an exiting sidecar waits for the agent to take the lease back. Otherwise the lease has to expire.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The program starts only with at least this much of the lease left, in milliseconds.
-const START_MARGIN_MS: u64 = 3_000;
+const START_MARGIN_MS: u64 = 1_500;
 
 /// The singleton process that a Pod runs.
 #[derive(Debug, Clone)]

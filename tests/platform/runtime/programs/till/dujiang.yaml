@@ -4,6 +4,7 @@ owner: sales
 command: [/usr/bin/python3, -u, till.py]
 processes:
   release: { command: psql --single-transaction --set ON_ERROR_STOP=1 --file schema.sql }
+singleton: false
 database: true
 probe: /
 cpu_millis: 250

@@ -22,7 +22,7 @@ use dujiang_redis::{DATA_DIR, IDENTITY_FILE, VolatileCache, durable_config, exec
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
 use dujiang_service::sandbox::{self, Budget, Limits, Mount, NetworkMode};
-use dujiang_types::{AppId, Secret};
+use dujiang_types::{AppId, Epoch, Secret};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use nix::unistd::geteuid;
@@ -263,6 +263,8 @@ struct LocalCache {
     identity: Secret,
     /// The configuration of a volatile cache; `None` for a durable cache.
     volatile: Option<VolatileCache>,
+    /// The epoch of the application's singleton lease, if the cache is volatile and only singletons use the cache.
+    singleton_epoch: Option<Epoch>,
     config: String,
     /// The directory that holds the cache server's configuration, its certificate and [`DATA_DIR`].
     dir: PathBuf,
@@ -316,8 +318,11 @@ impl LocalCache {
             (cache.config(), scratch.join("server"), Some(cache))
         };
 
+        let is_private = !spec.durable && application.spec.runs_on_one_host();
+        let singleton = application.status.singleton.as_ref();
         Some(Self {
             id: id.clone(),
+            singleton_epoch: singleton.map(|status| status.epoch).filter(|_| is_private),
             spec,
             budget: Budget::of(id, application.scope(), host),
             address,
@@ -487,6 +492,10 @@ impl LocalCache {
         match &self.volatile {
             Some(cache) => cache.static_config().hash(&mut version),
             None => self.config.hash(&mut version),
+        }
+        // A singleton that returns to this host must not find the entries from before its absence.
+        if let Some(epoch) = self.singleton_epoch {
+            epoch.0.hash(&mut version);
         }
         process.env.insert(
             "DUJIANG_CACHE_VERSION".to_owned(),
