@@ -10,14 +10,12 @@ violations contains {"message": message, "line": method.line} if {
 	some process in repeating
 	some method in input.methods
 	not method.has_lock
-	message := concat("", [
-		object.get(method, "name", "a method"),
-		" is @Scheduled without a lock, and would run in every instance of the process ", process.name,
-		"; to run it once, add `", process.singleton, "` to dujiang.yaml",
+	message := sprintf("%s is @Scheduled without a lock, and would run in every instance of the process %s; to run it once, add `%s` to dujiang.yaml", [
+		object.get(method, "name", "a method"), process.name, process.singleton,
 	])
 }
 
-violations contains {"message": concat("", ["cannot be searched for @Scheduled methods: ", cause]), "not_examined": true} if {
+violations contains {"message": sprintf("cannot be searched for @Scheduled methods: %s", [cause]), "not_examined": true} if {
 	count(repeating) > 0
 	cause := object.get(input, "unreadable", "")
 	cause != ""

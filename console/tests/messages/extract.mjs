@@ -86,7 +86,7 @@ export function messages() {
   }
 
   for (const path of files('standards', /\.rego$/)) {
-    const texts = captures(read(path).replace(/^\s*#.*|`.*?`/gm, ''), /("(?:[^"\\\n]|\\.)*")/g).map((text) => JSON.parse(text));
+    const texts = captures(read(path).replace(/("(?:[^"\\\n]|\\.)*")|^\s*#.*|`.*?`/gm, '$1'), /("(?:[^"\\\n]|\\.)*")/g).map((text) => JSON.parse(text));
     for (const text of texts.filter((text) => PROSE.test(text.trim()))) add('standards', template(text, /%[sdvq]/g));
   }
 
