@@ -160,7 +160,9 @@ class Singletons(unittest.TestCase):
         self.addCleanup(cluster.wait_control)
         old = programs(*SINGLETONS)
         pods = cluster.find_processes(is_in_pod) + shims() if IMAGE else []
-        with frozen_all(processes_of(self.host) + old + pods):
+        # The guard must still stop the primary.
+        host = processes_of(self.host, lambda arguments: arguments[1:2] != ["guard"])
+        with frozen_all(host + old + pods):
             wait_for("the programs to be killed", lambda: set(old) & set(programs(*SINGLETONS)), lambda left: not left)
         wait_for("a new instance", self.application.describe)
 
