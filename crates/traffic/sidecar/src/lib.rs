@@ -266,10 +266,11 @@ impl Start<'_> {
                 .env
                 .entry("PATH".to_owned())
                 .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
-            // A release has its dependencies' bytecode, which Python would ignore with `PYTHONPYCACHEPREFIX`.
             if template.paths.is_some() {
-                let name = "PYTHONDONTWRITEBYTECODE".to_owned();
-                invocation.env.entry(name).or_insert_with(|| "1".to_owned());
+                for (name, value) in program::paths::READ_ONLY_DEFAULTS {
+                    let variable = invocation.env.entry(name.to_owned());
+                    variable.or_insert_with(|| value.to_owned());
+                }
             }
         }
 

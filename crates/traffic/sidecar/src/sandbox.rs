@@ -62,7 +62,7 @@ pub(crate) fn create(
     let rules = read_policy(&policy)?;
     let read_only = match &template.paths {
         Some(declared) if rules.is_required || Support::of_host().has_namespaces => {
-            Some(paths::read_only_root(template, declared)?)
+            Some(paths::read_only_root(declared)?)
         }
         Some(declared) => {
             paths::create_in_place(declared, &launch.workdir, owner).map(|()| None)?

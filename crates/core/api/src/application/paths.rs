@@ -24,8 +24,6 @@ pub const USUAL_SCRATCH: &[&str] = &[
     "/logs", "/data/logs", "/data/applogs", "/run", "/var/cache", "/var/log", "/var/run", "/var/tmp",
     "~/logs", "~/.cache", "~/.dubbo", "~/.gunicorn", "~/.java", "~/.npm", "~/.rocketmq_offsets", "~/nacos",
 ];
-/// The file in the working directory in which Celery's scheduler notes its last runs.
-pub const CELERY_SCHEDULE: &str = "celerybeat-schedule";
 
 /// The directories that the operating system or the platform provides. A path can neither contain one nor lie in one.
 #[rustfmt::skip]
@@ -93,7 +91,7 @@ impl Location {
             return Err(PathError::Reserved(dir));
         }
 
-        let has_file_name = path.extension().is_some() || path.ends_with(CELERY_SCHEDULE);
+        let has_file_name = path.extension().is_some();
         Ok(Self {
             is_file: has_file_name && !text.ends_with('/'),
             path,

@@ -4,21 +4,27 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 use std::{fs, io};
 
-use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_api::application::paths::{
-    CELERY_SCHEDULE, HOME, Location, PathStorage, Paths, USUAL_SCRATCH, WORKDIR,
-};
+use dujiang_api::application::paths::{HOME, Location, PathStorage, Paths, USUAL_SCRATCH, WORKDIR};
 use dujiang_api::storage::replicated_volume;
 use dujiang_service::files;
 use dujiang_service::sandbox::{Backing, ReadOnlyRoot, WritablePath};
 
 use crate::bucket;
 
+/// The variables that keep well-known programs from writing into a read-only release.
+pub(crate) const READ_ONLY_DEFAULTS: [(&str, &str); 3] = [
+    // A release has its dependencies' bytecode, which Python would ignore with `PYTHONPYCACHEPREFIX`.
+    ("PYTHONDONTWRITEBYTECODE", "1"),
+    // The names of the scheduler's files depend on Python's `dbm` module, so no list of paths could cover them.
+    ("CELERY_BEAT_SCHEDULE", "/tmp/celerybeat-schedule"),
+    (
+        "CELERY_WORKER_SCHEDULE_FILENAME",
+        "/tmp/celerybeat-schedule",
+    ),
+];
+
 /// The declared paths, followed by the usual scratch paths that the application has not declared itself.
-pub(crate) fn read_only_root(
-    template: &InstanceTemplate,
-    declared: &Paths,
-) -> io::Result<ReadOnlyRoot> {
+pub(crate) fn read_only_root(declared: &Paths) -> io::Result<ReadOnlyRoot> {
     let writable = |text: &str, backing| {
         let Location { path, is_file } = Location::parse(text).map_err(io::Error::other)?;
         io::Result::Ok(WritablePath {
@@ -38,12 +44,7 @@ pub(crate) fn read_only_root(
         paths.push(writable(text, backing)?);
     }
 
-    // A file that does not exist yet is a dangling link, which other programs should not find in their directory.
-    let mut words = template.args.iter().chain([&template.command]);
-    let celery = words
-        .any(|word| word.contains("celery"))
-        .then_some(&CELERY_SCHEDULE);
-    for text in USUAL_SCRATCH.iter().chain(celery) {
+    for text in USUAL_SCRATCH {
         let usual = writable(text, Backing::OptionalScratch)?;
         if !paths.iter().any(|own| usual.path.starts_with(&own.path)) {
             paths.push(usual);
@@ -94,7 +95,7 @@ mod tests {
     #[test]
     fn declaration_replaces_a_usual_path() {
         let declared = Paths::from([("/data".to_owned(), PathStorage::Volume)]);
-        let root = read_only_root(&InstanceTemplate::default(), &declared).unwrap();
+        let root = read_only_root(&declared).unwrap();
         let has = |path: &str| root.paths.iter().any(|own| own.path == Path::new(path));
 
         assert!(has("/data") && has("/app/logs") && !has("/data/logs"));
