@@ -75,15 +75,15 @@ impl<'a> ProjectContext<'a> {
     }
 }
 
-/// Whether `application` uses a service that speaks SQL, and no PostgreSQL. For a class that is not shipped, only a
-/// JDBC URL in the files of `module` shows that.
+/// Whether `application` uses a service that speaks SQL or an embedded SQLite, and no PostgreSQL. For SQLite, and for a
+/// class that is not shipped, only a JDBC URL in the files of `module` shows that.
 fn has_sql_for_a_service(
     application: &Project,
     module: &str,
     files: &BTreeMap<String, String>,
 ) -> bool {
     let uses = application.template().uses;
-    if application.database.is_some() || uses.is_empty() {
+    if application.database.is_some() {
         return false;
     }
 
@@ -106,5 +106,21 @@ fn has_sql_for_a_service(
             .find(|(name, _)| Some(*name) == class.as_deref());
         shipped.map_or(!urls.is_empty(), |(_, has_jdbc)| *has_jdbc)
     };
-    uses.values().any(speaks_sql) && !urls.iter().any(|url| url.starts_with("postgresql:"))
+    let has_url = |scheme| urls.iter().any(|url| url.starts_with(scheme));
+    (uses.values().any(speaks_sql) || has_url("sqlite:")) && !has_url("postgresql:")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn migrations_for_sqlite_are_not_read_as_postgresql() {
+        let project = Project::parse("name: a").unwrap();
+        for (url, expected) in [("sqlite:db/a.db", true), ("postgresql://db/a", false)] {
+            let path = "src/main/resources/application.properties".to_owned();
+            let files = [(path, format!("spring.datasource.url=jdbc:{url}"))].into();
+            assert_eq!(has_sql_for_a_service(&project, "", &files), expected);
+        }
+    }
 }
