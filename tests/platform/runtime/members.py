@@ -55,7 +55,7 @@ def scheduler():
     script = f"import signal, subprocess; subprocess.Popen({helper}, start_new_session=True); signal.pause()"
     worker = {"command": [PYTHON, "-c", script, "single-worker"]}
     command = [PYTHON, "-u", "http_fixture.py", "single-web"]
-    fields = {"singleton": None, "processes": {"beat": worker}, "database": True, "cache": {"memory_mib": 16}}
+    fields = {"singleton": None, "processes": {"beat": worker}, "database": True}
     return Application("scheduler", data_centers=DATA_CENTERS, command=command, **fields).start()
 
 
@@ -104,15 +104,27 @@ class Singletons(unittest.TestCase):
         """Requests that no gateway may repeat. None of them may fail."""
         return Load(lambda dc: self.application.via(dc).invoke("describe"))
 
-    def test_singletons_follow_the_primary_and_find_no_old_cache_entry(self):
-        key = unique("key")
-        self.application.cache(f"SET {key} old")
+    def test_returning_singleton_finds_no_old_cache_entry(self):
+        notes = Application("notes", singleton=None, data_centers=[NEAR, FAR], cache={"memory_mib": 16}).start()
 
+        def holder():
+            status = cluster.get("application", "notes")["status"]["singleton"]
+            return status["ready"] and status["host"]
+
+        first = wait_for("the singleton", holder)
+        notes.cache("SET rate old")
+        for _ in range(2):
+            drained = wait_for("the singleton", holder)
+            dujiang("datacenter", "drain", drained)
+            wait_for("a successor", holder, lambda host: host and host != drained)
+            dujiang("datacenter", "undrain", drained)
+        self.assertEqual((holder(), notes.cache("GET rate")), (first, None))
+
+    def test_singletons_follow_the_primary(self):
         with self.writes():
             for dc in [next(dc for dc in DATA_CENTERS if dc != self.host), self.host]:
                 cluster.move("scheduler", dc)
                 self.wait_for_holder(dc.__eq__)
-        self.assertIsNone(self.application.cache(f"GET {key}"))
 
     def test_singletons_outlast_the_control_plane(self):
         before = programs(*SINGLETONS)

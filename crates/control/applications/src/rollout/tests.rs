@@ -228,6 +228,15 @@ fn singletons_workers_are_replaced_before_the_release_is_final() {
         // The old worker stops exactly if the new worker starts.
         let displaced = application.displaced_set(&dc, "beat");
         assert_eq!(displaced != Some(canary), is_singleton);
+
+        // A renamed worker replaces the old worker too.
+        let mut renamed = application.clone();
+        let processes = &mut renamed.status.revisions[1].template.processes;
+        let beat = processes.remove("beat").unwrap();
+        processes.insert("clock".to_owned(), beat);
+        let stable = renamed.status.instances_in(&dc).serving;
+        let counts = [canary, stable].map(|set| renamed.workers(&(&dc).into(), set).len());
+        assert_eq!(counts, [expected, 1 - expected]);
     }
 }
 

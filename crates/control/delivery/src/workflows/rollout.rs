@@ -23,6 +23,7 @@ use dujiang_api::application::canary::CanaryTraffic;
 use dujiang_api::application::process::{RELEASE, START_TIMEOUT_S_MAX};
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
+use dujiang_api::protocol::report::WRITABLE;
 use dujiang_applications::commands;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::{Caller, names_service_account};
@@ -30,7 +31,7 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{
     Admission, Context, Execution, Lock, LockQueue, Workflow, require_person, wait,
 };
-use dujiang_control_core::{Cluster, approval};
+use dujiang_control_core::{Cluster, approval, conditions};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED};
 use dujiang_release::pipeline::is_implicit;
@@ -407,6 +408,13 @@ async fn advance<P: RolloutRequest>(
             return gate::run(ctx, &records.release, &records.stage, progress, operation).await;
         }
         RolloutStep::Record => {
+            // The program is ready although a write has failed, which its users may notice only later.
+            let stored = records.application.as_ref().map(|stored| &stored.status);
+            let refused = stored.and_then(|status| conditions::find(&status.conditions, WRITABLE));
+            if let Some(refused) = refused {
+                let reason = &refused.reason;
+                operation.status.log("warning", reason, cluster.now());
+            }
             operation.status.log(
                 "completed",
                 format!(

@@ -221,13 +221,20 @@ impl Application {
         let is_final =
             set == serving || template.is_none_or(|template| *template == self.spec.template());
 
+        let successor = self.successor_singleton(dc);
+
         let mut groups = Vec::new();
         let mut first = FIRST_WORKER + set.first;
         for (name, process) in processes {
             let numbers = first..first.saturating_add(process.worker_count(name));
             first = numbers.end;
             let numbers = self.status.startable(host, set, name, numbers);
-            let runs = is_final || self.displaced_set(dc, name) == Some(serving);
+            // An old worker that the next version lacks may have been renamed, and must not run beside its successor.
+            let runs = match successor {
+                Some((next, _)) if next == set => true,
+                Some((_, template)) => template.processes.contains_key(name),
+                None => is_final,
+            };
             if runs && !numbers.is_empty() && self.status.has_process_on(host, set, name) {
                 groups.push(WorkerGroup {
                     name,
@@ -238,6 +245,18 @@ impl Application {
         }
 
         groups
+    }
+
+    /// The set that is taking over in `dc`, with its template, if both versions have only singletons.
+    fn successor_singleton(&self, dc: &DcId) -> Option<(InstanceSet, &InstanceTemplate)> {
+        let status = &self.status;
+        let DataCenterInstances { serving, idle } = status.instances_in(dc);
+        let next = idle.filter(|set| status.target_revision == Some(set.revision))?;
+        let template = status.template(next.revision)?;
+
+        let are_singletons = template.first_process().is_none()
+            && status.template(serving.revision)?.first_process().is_none();
+        (are_singletons && !self.is_held(next)).then_some((next, template))
     }
 
     /// The instance numbers of all web instances and workers that `set` runs on `host`.
@@ -260,9 +279,8 @@ impl Application {
         }
 
         // The canary of an application with several instances has no workers until it is promoted.
-        let has_workers = status.template(idle.revision).is_some_and(|template| {
-            template.first_process().is_none() || *template == self.spec.template()
-        });
+        let has_workers = self.successor_singleton(dc).is_some()
+            || status.template(idle.revision) == Some(&self.spec.template());
         let may_start = !self.is_held(idle) && (process == WEB || has_workers);
         let takes_over = may_start && status.target_revision == Some(idle.revision);
         Some(if takes_over { serving } else { idle })
