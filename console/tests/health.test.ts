@@ -13,7 +13,7 @@ const application = (name: string, count: number, status: Partial<ApplicationSta
     'Application',
     name,
     { command: name, args: [], data_centers: ['chengdu-1', 'chengdu-2'], instances: count, routes: [] },
-    { bindings: {}, binding_errors: {}, members: null, member_backups: null, canary: null, observed_generation: 1, last_revision: 1, flows: { callers: [], database_clients: [], database_proxies: {}, egress: [] }, retired_revision: 0, held_revision: null, target_revision: null, singleton: null, scheduled_at: {}, placement: {}, placement_error: null, revisions: [], data_centers: {}, endpoints: [], conditions: [], ...status },
+    { bindings: {}, binding_errors: {}, members: null, member_backups: null, canary: null, observed_generation: 1, last_revision: 1, flows: { callers: [], database_clients: [], database_proxies: {}, egress: [] }, retired_revision: 0, first_instance: null, held_revision: null, target_revision: null, singleton: null, scheduled_at: {}, placement: {}, placement_error: null, revisions: [], data_centers: {}, endpoints: [], conditions: [], ...status },
   );
 
 test('lists desired and running instances', () => {
