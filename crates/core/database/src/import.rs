@@ -48,6 +48,9 @@ params! {
         /// Whether the application works as the owner of its tables. Row security and column privileges then do not restrict its own role.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub as_owner: bool,
+        /// Whether the unit's locale is accepted for the dump's text, although the dump states another locale or none.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub accept_locale: bool,
         /// The extensions that the dump creates. The import is refused before the upload if the unit cannot create one of them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub extensions: Vec<String>,

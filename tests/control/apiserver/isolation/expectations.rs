@@ -91,7 +91,8 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "fenced" | "hosts" | "without" => json!(["a"]),
-        "as_owner"
+        "accept_locale"
+        | "as_owner"
         | "check"
         | "discard_current"
         | "keep_bucket"

@@ -62,7 +62,11 @@ impl Workflow for ImportDumpWorkflow {
             check_extension(&ctx.cluster, &unit, name)?;
         }
 
-        let subject = format!("the dump with the SHA-256 {sha256}");
+        let subject = if params.accept_locale {
+            format!("the dump with the SHA-256 {sha256} regardless of its locale")
+        } else {
+            format!("the dump with the SHA-256 {sha256}")
+        };
         admit_import(
             &ctx.cluster,
             &params.database,

@@ -169,6 +169,7 @@ async fn import(
         let options = LoadOptions {
             replace: params.replace,
             as_owner: params.as_owner,
+            accept_locale: params.accept_locale,
             declared,
         };
         let load = async {

@@ -18,13 +18,17 @@ const CODE_POINT_ENCODINGS: [&str; 3] = ["UTF8", "SQL_ASCII", "LATIN1"];
 /// The most characters of a locale that an error shows.
 const SHOWN_CHARACTERS_MAX: usize = 200;
 
-/// The source of an import has a locale that the unit does not have.
+/// The source of an import has, or may have, a locale that the unit does not have.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocaleError {
     #[error(
-        "the source's locale ({stated}) sorts or classifies text differently from this database, whose locale cannot change; import into a new application with `database: {{ {options} }}` in its dujiang.yaml, or accept the difference by importing a plain dump without `--create`, or an export without its line `-- Locale`"
+        "the source's locale ({stated}) sorts or classifies text differently from this database, whose locale cannot change; import into a new application with `database: {{ {options} }}` in its dujiang.yaml, or accept the difference by importing a dump with --accept-locale"
     )]
     Differs { stated: String, options: String },
+    #[error(
+        "the dump states no locale, but {object} can depend on it; dump again with `pg_dump --create`, `pg_dump --format custom` or `dujiang db export`, or pass --accept-locale if this database's locale ({own}) suits the data"
+    )]
+    Unstated { object: String, own: String },
 }
 
 impl From<LocaleError> for PostgresError {
@@ -211,6 +215,7 @@ mod tests {
                         assert_ne!(accepted.map(|(unit, _)| unit), Some(unit), "{source}");
                         assert_eq!(options, remedy);
                     }
+                    Err(error) => panic!("{error}"),
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Cursor;
+use std::mem;
 use std::path::Path;
 use std::pin::pin;
 
@@ -18,6 +19,7 @@ use super::row_security::restrict_application;
 use super::settings::{ROLE_SETTINGS, SettingsFilter};
 use super::statements::{StatementFilter, new_owner};
 use crate::configuration::settings::ROLE_MAINTENANCE;
+use crate::database::locale::{self, LocaleError};
 use crate::database::options::extensions_sql;
 use crate::database::schema::IS_APPLICATION_SCHEMA;
 use crate::error::PostgresError;
@@ -40,6 +42,8 @@ pub struct LoadOptions {
     pub replace: bool,
     /// Whether the dump's row security stays as it is, and so does not restrict the application's own role.
     pub as_owner: bool,
+    /// Whether the dump is loaded whatever locale it states, and even if it states none.
+    pub accept_locale: bool,
     /// What the application declares. Only these extensions exist afterwards, besides those of the dump.
     pub declared: DatabaseOptions,
 }
@@ -90,44 +94,81 @@ pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> 
     }
 }
 
-/// Fails if a loaded object can depend on the time zone, and neither the dump nor the user has given the application's
-/// role a zone. The unit's own zone, UTC, would only be a guess.
-async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
+/// Describes the first of the application's objects that the query `objects` finds, if the SQL `condition` holds.
+async fn first_object(
+    session: &Session,
+    operation: &'static str,
+    objects: &str,
+    condition: &str,
+) -> Result<Option<String>, PostgresError> {
     let sql = format!(
-        "SELECT pg_describe_object(classid, objid, objsubid) FROM ({}) AS objects
-         WHERE {IS_APPLICATION_SCHEMA} AND NOT {} AND NOT EXISTS (SELECT FROM ({ROLE_SETTINGS}) AS settings WHERE name = 'TimeZone')
-         ORDER BY 1 LIMIT 1",
-        include_str!("time_zone.sql"),
+        "SELECT pg_describe_object(classid, objid, objsubid) FROM ({objects}) AS objects
+         WHERE {IS_APPLICATION_SCHEMA} AND NOT {} AND {condition} ORDER BY 1 LIMIT 1",
         is_outbox_object_sql()
     );
     let found: Option<String> = session
-        .rows_within(SETUP_TIMEOUT, "check the time zone", &sql)
+        .rows_within(SETUP_TIMEOUT, operation, &sql)
         .await?
         .first()?;
+    Ok(found.map(|object| object.replace(char::is_control, " ")))
+}
+
+/// Fails if the dump has stated no locale so far, and a loaded object can depend on the locale. The unit's own locale
+/// would only be a guess.
+async fn check_locale(session: &Session, filter: &StatementFilter) -> Result<(), PostgresError> {
+    if !filter.awaits_locale {
+        return Ok(());
+    }
+
+    let objects = include_str!("locale.sql");
+    match first_object(session, "check the locale", objects, "true").await? {
+        None => Ok(()),
+        Some(object) => {
+            let own = locale::options(session).await?;
+            Err(LocaleError::Unstated { object, own }.into())
+        }
+    }
+}
+
+/// Fails if a loaded object can depend on the time zone, and neither the dump nor the user has given the application's
+/// role a zone. The unit's own zone, UTC, would only be a guess.
+async fn check_time_zone(session: &Session) -> Result<(), PostgresError> {
+    let lacks_zone =
+        format!("NOT EXISTS (SELECT FROM ({ROLE_SETTINGS}) AS settings WHERE name = 'TimeZone')");
+    let objects = include_str!("time_zone.sql");
+    let found = first_object(session, "check the time zone", objects, &lacks_zone).await?;
 
     match found {
         None => Ok(()),
         Some(object) => Err(PostgresError::State(format!(
-            "the dump states no time zone, but {} can depend on it; get write access with `dujiang db request-write`, and in `dujiang db psql --write` run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again",
-            object.replace(char::is_control, " ")
+            "the dump states no time zone, but {object} can depend on it; get write access with `dujiang db request-write`, and in `dujiang db psql --write` run ALTER ROLE CURRENT_USER SET timezone = 'ZONE' with the source's zone, such as Asia/Shanghai or UTC, and import again"
         ))),
     }
 }
 
+/// Runs the SQL of a dump that this database has written itself, in the open transaction of a maintenance session.
+pub(crate) async fn restore_own(session: &Session, file: &Path) -> Result<(), PostgresError> {
+    let mut reader = DumpReader::open(file).await?;
+    let mut filter = StatementFilter::new(session).await?;
+    Box::pin(restore_from(session, &mut reader, &mut filter)).await
+}
+
 /// Runs the SQL of the plain dump in `file` in the open transaction of a maintenance session, without committing.
 /// Returns warnings about what the loaded database lacks, such as roles and publications.
-pub(crate) async fn restore(
+async fn restore(
     session: &Session,
     file: &Path,
-    as_owner: bool,
+    options: &LoadOptions,
 ) -> Result<Vec<String>, PostgresError> {
     let mut reader = DumpReader::open(file).await?;
     let mut filter = StatementFilter::new(session).await?;
+    filter.awaits_locale = !options.accept_locale;
     Box::pin(restore_from(session, &mut reader, &mut filter)).await?;
+    check_locale(session, &filter).await?;
 
     // The application of an export has already worked as the owner.
     let mut warnings = filter.warnings();
-    if !as_owner && !reader.is_export {
+    if !options.as_owner && !reader.is_export {
         warnings.extend(restrict_application(session, &filter.omitted_grants).await?);
     }
     Ok(warnings)
@@ -151,7 +192,9 @@ pub(super) async fn restore_from(
             continue;
         }
 
-        if let Some(locale) = reader.locale.take() {
+        if let Some(locale) = reader.locale.take()
+            && mem::take(&mut filter.awaits_locale)
+        {
             filter.locale_warning = locale.require(session).await?;
         }
 
@@ -169,8 +212,9 @@ pub(super) async fn restore_from(
         };
 
         if is_copy(&statement) {
-            // A dump creates all tables before it fills the first.
+            // A dump creates all tables before it fills the first, so a refusal need not wait for the rows.
             if plain_tables.is_empty() {
+                check_locale(session, filter).await?;
                 plain_tables = list_plain_tables(session).await?;
             }
 
@@ -363,8 +407,8 @@ impl Dump<'_> {
     /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded`] makes the commit durable.
     ///
     /// # Errors
-    /// If the dump is truncated, a statement fails, the time zone is needed but unknown, the dump states another
-    /// locale, or the database is not empty and may not be replaced. Nothing has changed then.
+    /// If the dump is truncated, a statement fails, the time zone or the locale is needed but unknown, the dump states
+    /// another locale, or the database is not empty and may not be replaced. Nothing has changed then.
     pub async fn load(
         self,
         file: &Path,
@@ -378,7 +422,7 @@ impl Dump<'_> {
             "SELECT set_config(name, value, true) FROM ({ROLE_SETTINGS} ORDER BY setdatabase) AS settings WHERE name = 'TimeZone'"
         );
         session.rows("configure the session", &zone).await?;
-        let warnings = Box::pin(restore(&session, file, options.as_owner)).await?;
+        let warnings = Box::pin(restore(&session, file, options)).await?;
         check_time_zone(&session).await?;
 
         // The application may rely on a declared extension that the dump lacks.

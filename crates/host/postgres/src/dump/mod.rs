@@ -19,7 +19,7 @@ mod statements;
 
 pub use error::DumpError;
 pub use load::LoadOptions;
-pub(crate) use load::{check_empty, restore};
+pub(crate) use load::{check_empty, restore_own};
 pub use reader::check;
 pub(crate) use settings::{COPIED_SETTINGS, TUNING_SETTINGS};
 

@@ -74,6 +74,8 @@ pub(super) struct StatementFilter {
     pub(super) declared_roles: BTreeSet<String>,
     other_roles: BTreeSet<String>,
     has_publications: bool,
+    /// Whether the dump has yet to show that the database's locale suits it.
+    pub(super) awaits_locale: bool,
     /// How the database's locale differs from the dump's, if the difference was accepted.
     pub(super) locale_warning: Option<String>,
     pub(super) omitted_grants: OmittedGrants,

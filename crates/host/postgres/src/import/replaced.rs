@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::fs;
 
 use super::Import;
-use crate::dump::{COPIED_SETTINGS, TUNING_SETTINGS, restore};
+use crate::dump::{COPIED_SETTINGS, TUNING_SETTINGS, restore_own};
 use crate::error::{PostgresError, file_error};
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
 use crate::sql::{Session, UNLOGGED_STATEMENTS, literal};
@@ -108,7 +108,7 @@ impl Import<'_> {
         )?;
 
         let session = self.dump().begin_replacement(true).await?;
-        Box::pin(restore(&session, file, true)).await.map_err(|error| {
+        Box::pin(restore_own(&session, file)).await.map_err(|error| {
             PostgresError::State(format!(
                 "a failed import could not restore the unit's existing objects, so drop them first: {}",
                 error.chain()
@@ -148,7 +148,7 @@ impl Import<'_> {
                 .settings
                 .installation
                 .write_private(&file, &dump)?;
-            Box::pin(restore(&session, &file, true)).await?;
+            Box::pin(restore_own(&session, &file)).await?;
         }
 
         let reset = [&COPIED_SETTINGS[..], &TUNING_SETTINGS[..]].concat();

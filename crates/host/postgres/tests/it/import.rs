@@ -476,7 +476,7 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
 
     let source = server.connect("keeper", "shop").await.unwrap();
     run(&source, &["SELECT lo_from_bytea(7, 'weir')"]).await;
-    let dump = server.output("pg_dump", "shop");
+    let dump = server.output("pg_dump", "--create shop");
     let file = server.dir.join("dump.sql");
     fs::write(&file, &dump).unwrap();
     run(&node.connect().await.unwrap(), &[CHOOSE_ZONE]).await;
@@ -563,7 +563,7 @@ async fn declared_roles_keep_exactly_their_privileges() {
     let (node, _lease) = Box::pin(primary_with_roles(dir.path())).await;
     let replica = &node.replica;
     let file = server.dir.join("dump.sql");
-    fs::write(&file, server.output("pg_dump", "shop")).unwrap();
+    fs::write(&file, server.output("pg_dump", "--create shop")).unwrap();
     run(&node.connect().await.unwrap(), &[CHOOSE_ZONE]).await;
     load(replica, &file, "dump", false).await.unwrap();
     assert_declared_privileges(&node.connect().await.unwrap()).await;

@@ -1,10 +1,11 @@
 //! What an import keeps of its source: row security, settings, text in any encoding, extensions and unlogged tables.
 
 use std::fs;
+use std::path::Path;
 
 use dujiang_api::postgres::options::DatabaseOptions;
-use dujiang_postgres::Import;
 use dujiang_postgres::dump::{Dump, LoadOptions};
+use dujiang_postgres::{Import, Replica};
 use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate};
@@ -101,7 +102,7 @@ async fn dump_keeps_row_security() {
     let app = node.connect().await.unwrap();
     let source = server.connect("postgres", "copy").await.unwrap();
     let file = server.dir.join("dump.sql");
-    let dump = || fs::write(&file, server.output("pg_dump", "copy")).unwrap();
+    let dump = || fs::write(&file, server.output("pg_dump", "--create copy")).unwrap();
 
     let reporter = "CREATE ROLE reporter; GRANT SELECT ON accounts, cards TO reporter";
     run(&source, &[ACCOUNTS, reporter]).await;
@@ -143,10 +144,10 @@ async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
     let replica = &node.replica;
     let source = server.connect("postgres", "copy").await.unwrap();
     let file = server.dir.join("dump.sql");
-    let dump = |args: &str| fs::write(&file, server.output("pg_dump", args)).unwrap();
+    let dump = || fs::write(&file, server.output("pg_dump", "--create copy")).unwrap();
 
     run(&source, &[ZONE_INDEPENDENT]).await;
-    dump("copy");
+    dump();
     load(replica, &file, "independent", false).await.unwrap();
 
     for object in ZONE_DEPENDENT {
@@ -154,7 +155,7 @@ async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
             "DROP SCHEMA IF EXISTS sales CASCADE; CREATE SCHEMA sales; SET search_path = sales, public; CREATE {object}"
         );
         run(&source, &[&create]).await;
-        dump("copy");
+        dump();
         let result = load(replica, &file, "refused", true).await;
         assert!(result.is_err(), "{object}");
         assert_fails(result, "states no time zone");
@@ -173,7 +174,7 @@ async fn dump_keeps_its_settings_and_never_guesses_a_time_zone() {
         "current_setting('TimeZone') = 'Asia/Shanghai' AND current_setting('lock_timeout') = '77s'
         AND current_setting('search_path') = 'sales, \"A, b\"' AND day = '2026-01-02' FROM days";
     run(&source, &[settings]).await;
-    dump("--create copy");
+    dump();
     load(replica, &file, "created", true).await.unwrap();
     let app = node.connect().await.unwrap();
     assert_holds(&app, is_kept).await;
@@ -241,6 +242,67 @@ async fn imports_need_the_locale_of_their_source() {
         "to_regclass('names') IS NULL",
     )
     .await;
+
+    load_in_any_locale(&plain.replica, &file).await;
+    let app = plain.connect().await.unwrap();
+    assert_holds(&app, "min(name) = '张' FROM names").await;
+}
+
+async fn load_in_any_locale(replica: &Replica, file: &Path) {
+    let options = LoadOptions {
+        replace: true,
+        accept_locale: true,
+        ..LoadOptions::default()
+    };
+    let load = Dump::new(replica).load(file, "accepted", &options);
+    Box::pin(load).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn dump_without_a_locale_loads_only_without_text_or_on_request() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let (node, _lease) = Box::pin(primary_with_roles(dir.path())).await;
+    let replica = &node.replica;
+    let app = node.connect().await.unwrap();
+    let source = server.connect("postgres", "copy").await.unwrap();
+    let file = server.dir.join("dump.sql");
+    let dump = |args: &str| fs::write(&file, server.output("pg_dump", args)).unwrap();
+
+    let readings = "CREATE EXTENSION citext; CREATE DOMAIN level AS numeric;
+        CREATE TABLE readings (id serial PRIMARY KEY, gauge uuid, day date, levels level[], raw bytea);
+        INSERT INTO readings DEFAULT VALUES";
+    run(&source, &[readings]).await;
+    dump("copy");
+    load(replica, &file, "numbers", false).await.unwrap();
+
+    for object in [
+        "TABLE t (name varchar(9))",
+        "TABLE t (names text[])",
+        "TABLE t (name public.citext)",
+        "TABLE t (document jsonb)",
+        "TABLE t (name text) PARTITION BY LIST (name)",
+        "TYPE person AS (name text)",
+        "VIEW v AS SELECT upper('é')",
+        "FUNCTION f() RETURNS boolean RETURN 'a' < 'B'",
+    ] {
+        let create = format!(
+            "DROP SCHEMA IF EXISTS sales CASCADE; CREATE SCHEMA sales; SET search_path = sales; CREATE {object}"
+        );
+        run(&source, &[&create]).await;
+        for args in ["copy", "--inserts copy"] {
+            dump(args);
+            let result = load(replica, &file, "refused", true).await;
+            assert!(result.is_err(), "{object}");
+            assert_fails(result, "states no locale");
+        }
+    }
+    let is_unchanged = "count(*) = 1 AND to_regnamespace('sales') IS NULL FROM readings";
+    assert_holds(&app, is_unchanged).await;
+
+    load_in_any_locale(replica, &file).await;
+    assert_holds(&app, "to_regnamespace('sales') IS NOT NULL").await;
 }
 
 #[tokio::test]
@@ -318,6 +380,7 @@ async fn export_and_replacement_keep_only_what_is_the_applications() {
     let options = LoadOptions {
         replace: true,
         as_owner: false,
+        accept_locale: false,
         declared: DatabaseOptions {
             extensions: ["citext".to_owned()].into(),
             ..DatabaseOptions::default()
@@ -361,7 +424,10 @@ async fn imports_convert_encodings_and_create_allowed_extensions() {
             )],
         )
         .await;
-        server.output("pg_dump", &format!("-E {encoding} -f dump.sql copy"));
+        server.output(
+            "pg_dump",
+            &format!("--create -E {encoding} -f dump.sql copy"),
+        );
 
         let file = server.dir.join("dump.sql");
         assert_eq!(

@@ -101,6 +101,7 @@ pub(super) fn import(
     file: &Path,
     replace: bool,
     as_owner: bool,
+    accept_locale: bool,
     options: &StartOptions,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -119,6 +120,7 @@ pub(super) fn import(
         sha256: sha256_of_file(script).map_err(Failure::failed)?,
         replace,
         as_owner,
+        accept_locale,
         extensions,
     });
     dumps::upload(

@@ -52,6 +52,9 @@ pub(super) struct Args {
     /// The application works as the owner of its tables, or changes its role with SET ROLE; row security then does not restrict its own role
     #[arg(long)]
     as_owner: bool,
+    /// Load the dump in the unit's locale, although the dump states another locale or none; text may then sort and match differently
+    #[arg(long, conflicts_with = "from")]
+    accept_locale: bool,
     #[command(flatten)]
     options: StartOptions,
 }
@@ -106,6 +109,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             file,
             args.replace,
             args.as_owner,
+            args.accept_locale,
             &args.options,
             context,
         ),
