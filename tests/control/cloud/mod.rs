@@ -1,5 +1,6 @@
 //! The cloud service: tenants, machines, volumes and networks, on a fake and on a real Incus.
 
+mod disk_backups;
 mod incus;
 mod incus_conformance;
 mod incus_networks;

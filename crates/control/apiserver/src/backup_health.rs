@@ -12,7 +12,9 @@ use dujiang_control_core::backup_history::{self, BackupHistory};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec, DatabaseState};
 use dujiang_database::series::BACKUPS_INTACT;
-use dujiang_types::UnitId;
+use dujiang_iaas::backups::{self, Disk, DiskBackup};
+use dujiang_iaas::kinds::{DiskBackupSpec, EnvironmentSpec, MachineSpec, VolumeSpec};
+use dujiang_types::{ObjectMeta, UnitId};
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a new database may be without a backup. Its first backup starts as soon as it serves.
@@ -84,6 +86,7 @@ pub(crate) fn faults(cache: &ResourceCache, now: Timestamp) -> Vec<BackupFault> 
     search.add(BackedUpData::Volume, volumes);
     let buckets = backup_history::files::<BucketSpec>(cache);
     search.add(BackedUpData::Bucket, buckets);
+    search.add_disks(cache);
     search.found
 }
 
@@ -101,15 +104,46 @@ impl FaultSearch {
     ) {
         for (resource, history) in histories {
             if history.is_overdue(self.schedule, self.now) {
-                self.found.push(BackupFault {
-                    data,
-                    id: resource.id().to_owned(),
-                    name: resource.name().to_owned(),
-                    scope: resource.scope().clone(),
-                    failure: history.failure.map(str::to_owned),
-                });
+                self.push(data, &resource.metadata, history.failure);
             }
         }
+    }
+
+    /// Adds the root disks of machines, and their volumes. Each has a schedule of its own.
+    fn add_disks(&mut self, cache: &ResourceCache) {
+        let mut by_source: BTreeMap<&str, Vec<&DiskBackup>> = BTreeMap::new();
+        for backup in cache.list::<DiskBackupSpec>() {
+            if let Some(source) = &backup.status.source {
+                by_source.entry(&source.uid).or_default().push(backup);
+            }
+        }
+        let is_live = |disk: &ObjectMeta| {
+            let environment = cache.get::<EnvironmentSpec>(&disk.scope.id());
+            disk.deleted_at.is_none()
+                && environment.is_none_or(|found| found.metadata.deleted_at.is_none())
+        };
+
+        let machines = cache.list::<MachineSpec>();
+        let machines = machines.map(|machine| (BackedUpData::Machine, Disk::of_machine(machine)));
+        let volumes = cache.list::<VolumeSpec>();
+        let volumes = volumes.map(|volume| (BackedUpData::Disk, Disk::of_volume(volume)));
+        for (data, disk) in machines.chain(volumes) {
+            let own = by_source.remove(&*disk.metadata.uid).unwrap_or_default();
+            let failure = backups::failure(&own);
+            if (failure.is_some() || disk.is_overdue(&own, self.now)) && is_live(disk.metadata) {
+                self.push(data, disk.metadata, failure);
+            }
+        }
+    }
+
+    fn push(&mut self, data: BackedUpData, owner: &ObjectMeta, failure: Option<&str>) {
+        self.found.push(BackupFault {
+            data,
+            id: owner.id().to_owned(),
+            name: owner.name.clone(),
+            scope: owner.scope.clone(),
+            failure: failure.map(str::to_owned),
+        });
     }
 }
 

@@ -9,13 +9,15 @@ use crate::allocation::Allocation;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
     DiskBackupContent, DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec,
-    MachineType, ProvisionStatus, VolumeSpec, set_ready,
+    MachineType, ProvisionState, ProvisionStatus, VolumeSpec, set_ready,
 };
 use crate::lineage;
 use crate::rejection::{invalid, rejected};
 
 /// The characters of a disk's name that fit into the id of a scheduled backup.
 const NAME_PREFIX_MAX: usize = 28;
+/// How long a due backup may take before it is overdue. The alert `DiskBackupStale` waits equally long.
+const DELAY_MAX: SignedDuration = SignedDuration::from_hours(2);
 /// How often a backup is read back completely.
 const VERIFICATION_INTERVAL: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// The length of the Object Lock on a backup that no schedule ends. The lock is renewed when half of it is left.
@@ -101,6 +103,25 @@ impl<'a> Disk<'a> {
             .max()
     }
 
+    /// Whether the disk's schedule should have produced a newer backup than its `backups`, or a first one, long ago.
+    pub fn is_overdue(self, backups: &[&DiskBackup], now: Timestamp) -> bool {
+        let Some(schedule) = self.schedule.filter(|_| self.status.provisioned.is_some()) else {
+            return false;
+        };
+
+        let usable = backups.iter().filter(|backup| is_usable(backup));
+        let last_at = usable.filter_map(|backup| backup.status.backed_up_at).max();
+        // The first backup is recorded as soon as the disk has a schedule, which may be long after the disk's creation.
+        let scheduled = backups.iter().filter(|backup| backup.status.is_scheduled());
+        let first_due_at = scheduled
+            .filter_map(|backup| backup.metadata.created_at)
+            .min();
+
+        let due_at = last_at.map(|at| at + schedule.interval()).or(first_due_at);
+        let due_at = due_at.or(self.status.provisioned_at);
+        due_at.is_some_and(|at| now > at + DELAY_MAX)
+    }
+
     /// Whether the disk's schedule requires a new backup: there is none yet, the interval has passed, or the last
     /// backup was encrypted with an older key than `key_version`.
     pub fn is_due(self, inventory: &'a Inventory, key_version: u32, now: Timestamp) -> bool {
@@ -178,6 +199,22 @@ fn is_usable(backup: &DiskBackup) -> bool {
     let content = backup.status.content.as_ref();
     content.is_some_and(|content| content.damaged_object.is_none())
         && backup.metadata.deleted_at.is_none()
+}
+
+/// Why the newest of a disk's `backups` has failed, is damaged or cannot be checked. A backup in progress does not count.
+pub fn failure<'a>(backups: &[&'a DiskBackup]) -> Option<&'a str> {
+    let attempted = backups.iter().filter(|backup| {
+        backup.metadata.deleted_at.is_none() && backup.status.state != ProvisionState::Pending
+    });
+    let newest = &attempted
+        .max_by_key(|backup| backup.metadata.created_at)?
+        .status;
+    let has_failed = matches!(
+        newest.state,
+        ProvisionState::Failed | ProvisionState::Unknown
+    );
+    let ready = newest.conditions.first().filter(|_| has_failed)?;
+    Some(&ready.reason)
 }
 
 /// Whether a scheduled backup can be deleted, because it has enough usable successors or its source is purged. A backup

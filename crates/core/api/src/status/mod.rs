@@ -177,11 +177,11 @@ pub struct BackupView {
 pub struct BackupFault {
     /// What the backups protect.
     pub data: BackedUpData,
-    /// The id of the service or the application that has the data.
+    /// The id of the service, application, machine or volume that has the data.
     pub id: String,
-    /// The name of that service or application within its scope.
+    /// The name of that resource within its scope.
     pub name: String,
-    /// The environment of that service or application.
+    /// The environment of that resource.
     #[schema(value_type = String)]
     pub scope: Scope,
     /// Why the last backup or restore has failed. Absent if a backup is only overdue.
@@ -203,6 +203,10 @@ pub enum BackedUpData {
     Volume,
     /// An application's bucket.
     Bucket,
+    /// A machine's root disk.
+    Machine,
+    /// A volume for machines.
+    Disk,
 }
 
 /// Status of one unit.

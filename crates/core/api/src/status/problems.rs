@@ -384,35 +384,48 @@ fn other_backup_problem(fault: &BackupFault) -> Problem {
             format!("the backups of the service {name} are failing or overdue"),
             ServiceSpec::PLURAL,
             "ServiceBackupOverdue",
-            "dujiang service backup",
+            format!("dujiang service backup {}", fault.name),
         ),
         BackedUpData::Members => (
             format!("the backups of the members of {name} are failing or overdue"),
             ApplicationSpec::PLURAL,
             "ServiceBackupOverdue",
-            "dujiang service backup",
+            format!("dujiang service backup {}", fault.name),
         ),
         BackedUpData::Cache => (
             format!("the backups of the durable cache of {name} are failing or overdue"),
             DurableCacheSpec::PLURAL,
             "ServiceBackupOverdue",
-            "dujiang app cache backup",
+            format!("dujiang app cache backup {}", fault.name),
         ),
         BackedUpData::Volume => (
             format!("the backups of the volume of {name} are failing or overdue"),
             ReplicatedVolumeSpec::PLURAL,
             "VolumeBackupOverdue",
-            "dujiang app backup",
+            format!("dujiang app backup {}", fault.name),
         ),
         BackedUpData::Bucket => (
             format!("the backups of the bucket of {name} are failing or overdue"),
             BucketSpec::PLURAL,
             "BucketBackupOverdue",
-            "dujiang app backup",
+            format!("dujiang app backup {}", fault.name),
+        ),
+        // The controller retries a disk's backup by itself, so the remedy starts from the list of backups.
+        BackedUpData::Machine => (
+            format!("the backups of the machine {name} are failing or overdue"),
+            "machines",
+            "DiskBackupStale",
+            "dujiang get diskbackups".to_owned(),
+        ),
+        BackedUpData::Disk => (
+            format!("the backups of the volume {name} are failing or overdue"),
+            "volumes",
+            "DiskBackupStale",
+            "dujiang get diskbackups".to_owned(),
         ),
     };
 
-    let command = format!("{command} {} --scope {}", fault.name, fault.scope);
+    let command = format!("{command} --scope {}", fault.scope);
     let next = NextStep::runbook(runbook).with_command(command);
     let id = format!("{plural}/{}", fault.id);
     Problem::degraded(Subject::Backups, &id, title, next)

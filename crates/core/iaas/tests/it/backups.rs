@@ -1,6 +1,6 @@
 //! Schedules and retention of disk backups, and the rule that only one copy of a machine runs.
 
-use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete, needs_verification, next_lock};
+use dujiang_iaas::backups::{Disk, failure, is_in_use, is_obsolete, needs_verification, next_lock};
 use dujiang_iaas::retention::undelete;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -39,6 +39,47 @@ fn with_backup() -> Cloud {
     cloud.assert_rejects("Machine", COPY, restored("stopped"), "is not available");
     complete(&mut cloud, MONDAY);
     cloud
+}
+
+#[test]
+fn failed_or_late_backup_is_a_fault_until_a_newer_one_succeeds() {
+    let mut cloud = with_backup();
+    let faults = |cloud: &Cloud| {
+        let all: Vec<_> = cloud
+            .inventory
+            .disk_backups
+            .values()
+            .map(AsRef::as_ref)
+            .collect();
+        (
+            failure(&all).map(str::to_owned),
+            web(cloud).is_overdue(&all, cloud.now),
+        )
+    };
+    let begin = |cloud: &mut Cloud, uid: &str, state: &str| {
+        cloud.now += SignedDuration::from_mins(1);
+        let backup = web(cloud).scheduled_backup(uid.to_owned(), cloud.now);
+        let mut document = backup.to_document();
+        document.status["state"] = json!(state);
+        document.status["conditions"][0]["reason"] = json!("the disk is full");
+        cloud.store(document);
+        backup.path()
+    };
+
+    cloud.now += SignedDuration::from_hours(2);
+    begin(&mut cloud, "u1", "pending");
+    assert_eq!(faults(&cloud), (None, false));
+    cloud.now += SignedDuration::from_hours(1);
+    assert_eq!(faults(&cloud), (None, true));
+
+    for (uid, state) in [("u2", "failed"), ("u3", "pending"), ("u4", "unknown")] {
+        begin(&mut cloud, uid, state);
+        assert_eq!(faults(&cloud), (Some("the disk is full".to_owned()), true));
+    }
+
+    let newest = begin(&mut cloud, "u5", "available");
+    complete(&mut cloud, &newest);
+    assert_eq!(faults(&cloud), (None, false));
 }
 
 #[test]
