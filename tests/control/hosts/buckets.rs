@@ -470,3 +470,86 @@ async fn deleted_objects_return_only_on_request() {
         assert_eq!(additions.unwrap().restores_deleted, expected);
     }
 }
+
+/// The revision of each process that a host reports for the application with this id.
+fn running_revisions(server: &TestServer, id: &str) -> Vec<u64> {
+    let observed = server.app().observed();
+    let agents = observed.agents.values();
+    let reports = agents.flat_map(|agent| &agent.report.instances);
+    let own = reports.filter(|(name, report)| name.starts_with(id) && report.revision > 0);
+    own.map(|(_, report)| report.revision).collect()
+}
+
+/// Restores the bucket of the application `name` while the host `b` is slow to stop its process. The bucket must stay
+/// and no new process must start until then.
+async fn assert_restored_without_processes(server: &TestServer, hosts: &FakeHosts, name: &str) {
+    let id = id(&format!("emei/web/dev/{name}"));
+    let params = json!({"application": id});
+    hosts.run(server, "backup-volume", params.clone()).await;
+    let old = running_revisions(server, &id);
+    assert!(old.len() > 1, "{old:?}");
+
+    hosts.world.state().down.insert("b".parse().unwrap());
+    approve_as_another(server, request_restore(server, &params).await).await;
+    hosts
+        .until(server, "waiting for b", &|cache| {
+            let mut steps = cache.operations.values().flat_map(|one| &one.status.step);
+            steps.any(|step| step.name == "stop-programs")
+        })
+        .await;
+    hosts.tick(server).await;
+    let is_switched = |cache: &ResourceCache| {
+        let bucket = cache.get::<BucketSpec>(&id).unwrap();
+        bucket.status.active_copy.is_some()
+    };
+    assert!(!is_switched(&server.app().unguarded_snapshot()));
+    assert_eq!(running_revisions(server, &id), old[..1]);
+
+    hosts.world.state().down.clear();
+    hosts
+        .until(server, "started again", &|cache| {
+            cache.operations.is_empty() && running_revisions(server, &id).len() == old.len()
+        })
+        .await;
+    assert!(is_switched(&server.app().unguarded_snapshot()));
+    let new = running_revisions(server, &id);
+    assert!(new.iter().all(|revision| !old.contains(revision)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn no_instance_or_command_runs_while_the_bucket_is_replaced() {
+    let (server, hosts) = start().await;
+    let repository = tempfile::tempdir().unwrap();
+    fake_hosts::add_repository(&server, repository.path()).await;
+
+    // The fake host runs this command until its task is withdrawn.
+    let params =
+        json!({"application": id("emei/web/dev/web"), "command": ["sh", "fake-stalled-load"]});
+    let request = server.request(Method::POST, "/v1/operations");
+    let request = request.json(&json!({"type": "exec", "params": params}));
+    let exec: Operation = request.send().await.unwrap().json().await.unwrap();
+    Box::pin(assert_restored_without_processes(&server, &hosts, "web")).await;
+
+    let cache = server.app().unguarded_snapshot();
+    let exec = &cache.get::<OperationSpec>(exec.id()).unwrap().status;
+    let cancelled_by = exec.cancelled_by.as_deref().unwrap_or_default();
+    assert!(cancelled_by.starts_with("restore-application"), "{exec:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn no_member_runs_while_the_bucket_is_replaced() {
+    let (server, hosts) = start().await;
+    let repository = tempfile::tempdir().unwrap();
+    fake_hosts::add_repository(&server, repository.path()).await;
+
+    let members = json!({"volume_mib": 64, "ports": {"mqtt": {"port": 1883}}, "scripts": {"status": ["status"]}});
+    let document = json!({"spec": {"command": "broker", "data_centers": ["a", "b", "c"], "instances": 1, "routes": [],
+        "cpu_millis": 10, "memory_mib": 16, "bucket": {"quota_mib": 1}, "members": members}});
+    let path = "/v1/applications/broker?scope=emei/web/dev";
+    server.put(path, &document).await;
+    until(&server, &hosts, &[True; 4]).await;
+
+    Box::pin(assert_restored_without_processes(&server, &hosts, "broker")).await;
+}

@@ -8,6 +8,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::storage::bucket::BucketPhase;
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_control_core::cache::ResourceCache;
+use dujiang_harness::approvals::approve_as_another;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::server::TestServer;
 use dujiang_harness::tenants::{id, make_cloud};
@@ -216,4 +217,40 @@ async fn volume_returns_to_an_earlier_backup_only_on_request() {
             .unwrap();
         assert!(answer.contains(expected), "{params}: {answer}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn new_singleton_serves_the_restored_volume() {
+    let Platform { hosts, server, .. } = &Box::pin(setup("backup-volume")).await;
+    let application = id(APPLICATION);
+    hosts
+        .run(server, "backup-volume", json!({"application": application}))
+        .await;
+    let stored_in = |cache: &ResourceCache| {
+        let stored = cache.get::<ApplicationSpec>(&application);
+        stored.unwrap().clone()
+    };
+    let old = stored_in(&server.app().unguarded_snapshot()).status;
+
+    let params = json!({"application": application, "restore_volume": true});
+    let request = server.request(reqwest::Method::POST, "/v1/operations");
+    let request = request.json(&json!({"type": "restore-application", "params": params}));
+    approve_as_another(server, request.send().await.unwrap()).await;
+    hosts
+        .until(server, "serving again", &|cache| {
+            let volume = cache.get::<ReplicatedVolumeSpec>(&application).unwrap();
+            let observed = server.app().observed();
+            let agents = observed.agents.values();
+            let mut reports = agents.flat_map(|agent| agent.report.instances.values());
+            volume.status.active_copy.is_some()
+                && cache.operations.is_empty()
+                && reports.any(|report| report.ready && report.revision > old.last_revision)
+        })
+        .await;
+
+    let new = stored_in(&server.app().unguarded_snapshot());
+    assert_eq!(new.spec.held_by, None);
+    let mut revisions = new.status.revisions.iter();
+    assert!(revisions.all(|revision| revision.number > old.last_revision));
 }

@@ -1,5 +1,6 @@
 //! What the hosts currently report of an application's processes.
 
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_control_core::Cluster;
 use dujiang_types::HostId;
 
@@ -12,6 +13,9 @@ pub struct ReportedInstance {
     pub revision: u64,
     /// Whether the process is the application's cache, which hosts report among the instances.
     pub is_cache: bool,
+    /// Whether the process waits for the end of an earlier process. A member has the name of its predecessor, so its
+    /// report hides the predecessor's report.
+    pub has_predecessor: bool,
 }
 
 /// The processes of the application with this id.
@@ -28,10 +32,16 @@ pub fn reported(cluster: &Cluster, application: &str) -> Vec<ReportedInstance> {
             if let Some((owner, suffix)) = name.rsplit_once('-')
                 && owner == application
             {
+                let blocked = InstanceReport::waiting_for(
+                    Dependency::Predecessor,
+                    report.address,
+                    report.revision,
+                );
                 found.push(ReportedInstance {
                     host: host.clone(),
                     revision: report.revision,
                     is_cache: suffix == "cache",
+                    has_predecessor: report.note == blocked.note,
                 });
             }
         }

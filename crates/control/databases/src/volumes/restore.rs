@@ -158,6 +158,14 @@ fn summary<K: BucketBacked>(
         return Ok(None);
     };
 
+    // A hold keeps Kubernetes from replacing a member's Pod, so no moment would be without a process.
+    let application = cache.get::<ApplicationSpec>(files.id());
+    if application.is_some_and(|own| own.spec.members.is_some() && own.status.has_pods()) {
+        return Err(rejected(
+            "members in Pods cannot be stopped for the restore of a bucket; set spec.suspended to true, and request the restore again",
+        ));
+    }
+
     repository(cluster)?;
     let (backup, sources) = plan(cluster, files, params)?;
     if sources.purged_uid.is_some() {
@@ -439,15 +447,17 @@ async fn fill<K: BucketBacked>(
         )));
     }
 
-    // After the switch, a silent host would keep the application closed.
+    // After the switch, a silent gateway would keep the application closed, and a silent host would keep its old processes.
     if task::is_bucket::<K>() {
         let store = ctx.cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
         let is_silent =
             |host: &&HostId| work_report(&ctx.cluster, host).is_none() && !is_fenced(params, host);
+        let application = ctx.cluster.require::<ApplicationSpec>(files.id()).await?;
+        let own_hosts = application.status.placement.keys();
 
-        if let Some(host) = store.spec.hosts.iter().find(is_silent) {
+        if let Some(host) = store.spec.hosts.iter().chain(own_hosts).find(is_silent) {
             let reason = format!(
-                "waiting for the S3 gateway of {host}; if that host is powered off, cancel this operation, and start it again with --fenced"
+                "waiting for {host}, which can write to the bucket; if that host is powered off, cancel this operation, and start it again with --fenced"
             );
             return Ok(wait(operation, reason, ctx.cluster.now()));
         }

@@ -11,13 +11,12 @@
 //!    commits of the databases to be replaced.
 //! 3. `reconcile`, `check`, `confirm`: run the application's hooks on the copies, and check that no primary or host has
 //!    changed meanwhile.
-//! 4. `switch`, `record-switch`: activate the copies, replace the application's processes, cancel its commands, and
-//!    wait until the backup repositories record the switch.
-//! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again once the old processes have stopped, and start a new
-//!    backup series.
+//! 4. `switch`, `record-switch`, `stop-programs`: activate the copies, replace the application's processes, cancel its
+//!    commands, and wait until the backup repositories record the switch and the old processes have stopped.
+//! 5. `reopen`, `promote`, `back-up`, `record-lineage`: serve again, and start a new backup series.
 //!
-//! A volume is copied in `restore-volume`, and is replaced in `switch-volume` while the units are closed. A bucket has
-//! the same steps.
+//! A volume is copied in `restore-volume`, and is replaced in `switch-volume`, between `stop-programs` and
+//! `start-programs`. A bucket has the same steps. A restore of only files skips the steps for databases.
 //!
 //! The step `switch` is the point of no return. A failure before that step reopens the units with their data unchanged,
 //! and deletes the copies.
@@ -74,8 +73,10 @@ pub(super) enum RestoreStep {
     /// Waits until the backup repositories record the switch. Without this step, a restore of the whole platform after
     /// the reopening could return to the discarded data.
     RecordSwitch,
+    StopPrograms,
     SwitchVolume,
     SwitchBucket,
+    StartPrograms,
     Reopen,
     Promote,
     BackUp,
@@ -85,18 +86,19 @@ pub(super) enum RestoreStep {
 }
 
 impl RestoreStep {
-    /// Whether the step works on the databases that the step `plan` has chosen.
-    fn needs_databases(self) -> bool {
-        !matches!(
-            self,
+    /// Whether the step has anything to do, given the plan that the step `plan` has stored.
+    fn applies_to(self, plan: Option<&RestoreState>) -> bool {
+        match self {
             Self::Plan
-                | Self::RestoreVolume
-                | Self::SwitchVolume
-                | Self::ArchiveVolume
-                | Self::RestoreBucket
-                | Self::SwitchBucket
-                | Self::ArchiveBucket
-        )
+            | Self::RestoreVolume
+            | Self::SwitchVolume
+            | Self::ArchiveVolume
+            | Self::RestoreBucket
+            | Self::SwitchBucket
+            | Self::ArchiveBucket => true,
+            Self::Switch | Self::StopPrograms | Self::StartPrograms => plan.is_some(),
+            _ => plan.is_some_and(|plan| !plan.units.is_empty()),
+        }
     }
 }
 
@@ -134,8 +136,10 @@ impl Workflow for RestoreApplicationWorkflow {
             .timeout_s(3600)
             .point_of_no_return(),
         Step::new(RestoreStep::RecordSwitch, "record-switch"),
+        Step::new(RestoreStep::StopPrograms, "stop-programs"),
         Step::new(RestoreStep::SwitchVolume, "switch-volume"),
         Step::new(RestoreStep::SwitchBucket, "switch-bucket"),
+        Step::new(RestoreStep::StartPrograms, "start-programs"),
         Step::new(RestoreStep::Reopen, "reopen").timeout_s(3600),
         Step::new(RestoreStep::Promote, AFTER_REOPENING[0]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::BackUp, AFTER_REOPENING[1]).timeout_s(COPY_TIMEOUT_S),
@@ -215,8 +219,7 @@ impl Workflow for RestoreApplicationWorkflow {
         operation: &mut Operation,
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
-        // The step `plan` leaves no state if there is no database to restore.
-        if state.is_none() && step.needs_databases() {
+        if !step.applies_to(state.as_ref()) {
             return Ok(Progress::Done);
         }
 
@@ -244,12 +247,14 @@ impl Workflow for RestoreApplicationWorkflow {
             RestoreStep::Reconcile => Box::pin(run.attempt()?.reconcile()).await,
             RestoreStep::Check => Box::pin(run.attempt()?.check()).await,
             RestoreStep::Confirm => run.confirm().await,
-            RestoreStep::Switch => run.attempt()?.switch(),
+            RestoreStep::Switch => run.switch(),
             RestoreStep::RecordSwitch => run.record_switch().await,
+            RestoreStep::StopPrograms => run.stop_programs(),
             RestoreStep::SwitchVolume => {
                 run.files::<ReplicatedVolumeSpec>(VolumeStep::Switch).await
             }
             RestoreStep::SwitchBucket => run.files::<BucketSpec>(VolumeStep::Switch).await,
+            RestoreStep::StartPrograms => run.attempt()?.start_programs(),
             RestoreStep::Reopen => run.attempt()?.reopen(),
             RestoreStep::Promote => Box::pin(run.attempt()?.promote()).await,
             RestoreStep::BackUp => Box::pin(run.attempt()?.back_up()).await,
@@ -273,7 +278,7 @@ impl Workflow for RestoreApplicationWorkflow {
         if step == RestoreStep::RestoreBucket {
             return volume::undo::<BucketSpec>(ctx, params).await;
         }
-        let Some(restore) = state else {
+        let Some(restore) = state.as_ref().filter(|plan| step.applies_to(Some(plan))) else {
             return Ok(());
         };
 
@@ -297,7 +302,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Prepares a step that works on the databases.
+    /// Prepares a step that works on the databases or the processes.
     fn attempt(self) -> ApiResult<Attempt<'a>> {
         // Only the steps of a closed application run during a pause.
         RequestHold::check(&self.operation.status).map_err(ApiError)?;
@@ -329,6 +334,7 @@ impl<'a> Run<'a> {
         if self.state.is_none()
             && has_only_files(&self.ctx.cluster.unguarded_snapshot(), self.params)
         {
+            *self.state = Some(RestoreState::of_files(self.operation.id(), self.params));
             return Ok(Progress::Done);
         }
         if let Some(waiting) = self.wait_for_gateways() {
@@ -375,6 +381,20 @@ impl<'a> Run<'a> {
         let mut attempt = self.attempt()?;
         Box::pin(restore_checks::source(&attempt.ctx.cluster, params)).await?;
         attempt.confirm()
+    }
+
+    fn replaces_files(&self) -> bool {
+        volume::replaces_files(&self.ctx.cluster.unguarded_snapshot(), self.params)
+    }
+
+    fn switch(self) -> ApiResult<Progress> {
+        let replaces_files = self.replaces_files();
+        self.attempt()?.switch(replaces_files)
+    }
+
+    fn stop_programs(self) -> ApiResult<Progress> {
+        let replaces_files = self.replaces_files();
+        self.attempt()?.stop_programs(replaces_files)
     }
 
     async fn record_switch(self) -> ApiResult<Progress> {

@@ -82,10 +82,6 @@ impl Attempt<'_> {
 
     /// Reopens all closed units of the restore, including units that an earlier, failed restore left closed.
     pub(crate) fn reopen(&mut self) -> ApiResult<Progress> {
-        if let Some(waiting) = self.await_old_instances().or_else(|| self.await_commands()) {
-            return Ok(waiting);
-        }
-
         let all = lineage::units(
             &self.ctx.cluster.unguarded_snapshot(),
             self.restore.application.as_str(),

@@ -1,8 +1,9 @@
-//! Stops an application's one-off commands when a restore replaces its databases.
+//! Stops an application's one-off commands when a restore replaces its databases or its files.
 //!
-//! An `exec`, a scheduled run, a release command or the workload of a drill can hold discarded rows in its memory, and
-//! write them back once the units reopen. The switch therefore cancels the operation of each running command, and the
-//! units stay closed until the commands have stopped. A command that starts after the switch has read no discarded row.
+//! An `exec`, a scheduled run, a release command or the workload of a drill can hold discarded data in its memory, and
+//! write that data back. The switch therefore cancels the operation of each running command, and the restored data
+//! cannot be written until the commands have stopped. A command that starts after the switch has read no discarded row.
+//! It can still read the old files, so it is cancelled too until the restored files are in place.
 
 use dujiang_assignment::{Task, Work};
 use dujiang_control_core::cache::TASKS_PREFIX;
@@ -28,7 +29,9 @@ impl Attempt<'_> {
             let (Work::Command(request), Some(host)) = (&task.work, task.hosts.first()) else {
                 continue;
             };
+            let mut cancelled = self.restore.cancelled_commands.iter();
             if request.application != self.restore.application
+                || cancelled.any(|command| command.task == task.id)
                 || tasks::state(&cluster, host, &task.id).is_finished()
             {
                 continue;

@@ -1,8 +1,11 @@
-//! Replaces an application's processes when a restore replaces its databases.
+//! Replaces an application's processes when a restore replaces its databases or its files.
 //!
-//! A process that survives a restore could serve discarded rows from its memory, or write them back. An ordinary restart
-//! keeps the old instances until the new instances are ready, which needs the reopened database. A restore instead stops
-//! all old instances at once, while the units are closed. Hosts start the new instances when a restored database runs.
+//! A process that survives a restore could serve discarded data from its memory, or write that data back. An ordinary
+//! restart keeps the old instances until the new instances are ready, and restarts members one at a time. A restore
+//! instead stops all old processes at once, and waits for their end before the restored data can be written.
+//!
+//! Hosts start the new instances when a restored database runs. Files have no closed state, so a restore of files also
+//! holds the new instances until the restored files are in place.
 //!
 //! A host keeps a process whose number and template stay the same. During a restart, both ranges of numbers have the
 //! same template, so no number is free for a new process. The restore therefore first ends the restart, and waits until
@@ -14,13 +17,14 @@ use std::time::Duration;
 use dujiang_api::application::Application;
 use dujiang_api::application::instances::ApplicationStatus;
 use dujiang_api::application::workload::Connector;
-use dujiang_api::operation::command::RestartApplication;
+use dujiang_api::operation::Params as _;
 use dujiang_control_core::error::ApiResult;
+use dujiang_database::operation::RestoreApplication;
 use dujiang_types::HostId;
 use dujiang_workflow::Progress;
 
 use super::attempt::Attempt;
-use crate::instances;
+use crate::instances::{self, ReportedInstance};
 use crate::workflows::steps::CALL_INTERVAL;
 
 /// The time beyond the grace period in which a host must have stopped a process, and must have reported that.
@@ -73,8 +77,7 @@ fn merge_equal_revisions(status: &mut ApplicationStatus) -> bool {
     true
 }
 
-/// Gives each revision a new number, and each instance set the other range of instances, so that hosts replace every
-/// instance. The templates stay, and so a deployment or a canary continues from where it is.
+/// Gives each revision a new number. The templates stay, and so a deployment or a canary continues from where it is.
 fn renumber(status: &mut ApplicationStatus) {
     let numbers = status.revisions.iter().map(|revision| revision.number);
     let offset = (status.last_revision + 1).saturating_sub(numbers.min().unwrap_or(1));
@@ -84,11 +87,22 @@ fn renumber(status: &mut ApplicationStatus) {
     }
 
     map_references(status, |number| number + offset);
+}
+
+/// Gives each instance set the other range of instances, so that hosts replace every instance.
+fn swap_ranges(status: &mut ApplicationStatus) {
     for sets in status.data_centers.values_mut() {
         for set in sets.idle.iter_mut().chain([&mut sets.serving]) {
             *set = set.successor(set.revision);
         }
     }
+}
+
+/// The longest time that a process of the application has to stop.
+fn grace_of(status: &ApplicationStatus) -> Duration {
+    let revisions = status.revisions.iter();
+    let periods = revisions.map(|kept| kept.template.grace_period());
+    periods.max().unwrap_or_default()
 }
 
 impl Attempt<'_> {
@@ -105,47 +119,77 @@ impl Attempt<'_> {
 
     /// Adds the replacement of the application's processes to the step's transaction. Returns `Waiting` instead while
     /// an old process could pass for its successor.
-    pub(super) fn replace_programs(&mut self) -> ApiResult<Progress> {
+    pub(super) fn replace_programs(&mut self, replaces_files: bool) -> ApiResult<Progress> {
         let Some(mut application) = self.application_with_programs() else {
             return Ok(Progress::Done);
         };
 
+        // A member keeps its range, because its host replaces it for a new revision number alone.
         let status = &mut application.status;
-        if application.spec.members.is_some() {
-            // Members restart one at a time, so that they keep their quorum.
-            status.retired_revision = status.last_revision;
-            self.supersede_restart()?;
-        } else if merge_equal_revisions(status) {
-            self.ctx.txn.save(&application)?;
-            let reason = "the restore takes over the restart of the instances";
-            self.log("switching", reason.to_owned());
-            return Ok(Progress::Waiting);
-        } else if let Some(waiting) = self.await_old_instances() {
-            return Ok(waiting);
-        } else {
-            renumber(status);
+        if application.spec.members.is_none() {
+            if merge_equal_revisions(status) {
+                self.ctx.txn.save(&application)?;
+                let reason = "the restore takes over the restart of the instances";
+                self.log("switching", reason.to_owned());
+                return Ok(Progress::Waiting);
+            }
+            if let Some(waiting) = self.await_old_instances() {
+                return Ok(waiting);
+            }
+            swap_ranges(status);
         }
+        renumber(status);
         status.conditions.clear();
 
+        if replaces_files {
+            let restore = self.operation.name().to_owned();
+            application.spec.held_by.get_or_insert(restore);
+        }
         self.ctx.txn.save(&application)?;
         Ok(Progress::Done)
     }
 
-    /// Ends a restart of the members without its undo, which would let the old members stay.
-    fn supersede_restart(&mut self) -> ApiResult<()> {
-        let cache = self.ctx.cluster.unguarded_snapshot();
-        for other in cache.operations.values() {
-            if other.spec.is::<RestartApplication>()
-                && other.spec.target.name == self.restore.application.as_str()
-            {
-                let mut restart = other.clone();
-                let reason = format!("superseded by {}", self.restore.operation);
-                let now = self.ctx.cluster.now();
-                restart.status.fail("failed", reason, now);
-                self.ctx.txn.save(&restart)?;
-            }
+    /// Waits until the replaced instances and the cancelled commands have stopped.
+    pub(crate) fn stop_programs(&mut self, replaces_files: bool) -> ApiResult<Progress> {
+        if replaces_files {
+            self.cancel_commands()?;
         }
-        Ok(())
+        if let Some(waiting) = self.await_old_instances().or_else(|| self.await_commands()) {
+            return Ok(waiting);
+        }
+
+        // No host reports a terminating Pod, which still works for up to its grace period.
+        let replaced = self.application_with_programs();
+        let with_pods = replaced.filter(|application| application.status.has_pods());
+        if with_pods.is_some_and(|application| !self.has_outlasted(grace_of(&application.status))) {
+            self.ctx.retry_after = Some(CALL_INTERVAL);
+            return Ok(self.wait("waiting for the grace period of the old Pods".to_owned()));
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Lets the new instances start, even if an earlier, failed restore has held them.
+    pub(crate) fn start_programs(&mut self) -> ApiResult<Progress> {
+        let cache = self.ctx.cluster.unguarded_snapshot();
+        let Some(stored) = cache.applications.get(&self.restore.application) else {
+            return Ok(Progress::Done);
+        };
+
+        let holder = stored.spec.held_by.as_ref();
+        if holder.is_some_and(|name| name.starts_with(RestoreApplication::TYPE)) {
+            // A hold does not keep a command from starting, and from reading the old files.
+            self.cancel_commands()?;
+            if let Some(waiting) = self.await_commands() {
+                return Ok(waiting);
+            }
+
+            let mut application = Application::clone(stored);
+            application.spec.held_by = None;
+            // The time that the instances have to become ready begins now.
+            application.status.conditions.clear();
+            self.ctx.txn.save(&application)?;
+        }
+        Ok(Progress::Done)
     }
 
     /// Whether the step has lasted longer than the stop of a process with this grace period may take. No host may keep
@@ -155,7 +199,7 @@ impl Attempt<'_> {
     }
 
     /// Returns the step's result while a host still runs a replaced instance, which could write while it stops.
-    pub(super) fn await_old_instances(&mut self) -> Option<Progress> {
+    fn await_old_instances(&mut self) -> Option<Progress> {
         let host = self.host_with_old_instance()?;
         self.ctx.retry_after = Some(CALL_INTERVAL);
         Some(self.wait(format!("waiting for {host} to stop the old instances")))
@@ -167,14 +211,15 @@ impl Attempt<'_> {
         let application = cache.applications.get(&self.restore.application)?;
         let status = &application.status;
 
-        let revisions = status.revisions.iter();
-        if self.has_outlasted(revisions.map(|kept| kept.template.grace_period()).max()?) {
+        if self.has_outlasted(grace_of(status)) {
             return None;
         }
 
         let mut reported = instances::reported(cluster, application.id()).into_iter();
-        let old = reported.find(|one| one.revision != 0 && status.template(one.revision).is_none());
-        old.map(|instance| instance.host)
+        let is_old = |one: &ReportedInstance| {
+            one.revision != 0 && (one.has_predecessor || status.template(one.revision).is_none())
+        };
+        reported.find(is_old).map(|instance| instance.host)
     }
 }
 
@@ -220,6 +265,7 @@ mod tests {
                 assert_eq!(merge_equal_revisions(&mut status), is_restart);
                 assert!(!merge_equal_revisions(&mut status));
                 let old = processes(&status);
+                swap_ranges(&mut status);
                 renumber(&mut status);
 
                 let new = processes(&status);

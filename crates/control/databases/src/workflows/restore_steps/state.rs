@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dujiang_database::lineage::BackupSource;
+use dujiang_database::operation::RestoreApplication;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::RecoveryTarget;
@@ -37,6 +38,7 @@ pub(crate) struct RestoreState {
     /// How the copies are masked; `None` unless the data enters the dev/test zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) masking: Option<MaskingVersion>,
+    /// Empty if only files are restored.
     pub(crate) units: BTreeMap<UnitId, RestoredUnit>,
     /// The application's units that are not restored. These units are closed during the reconciliation, but keep their
     /// databases.
@@ -54,7 +56,7 @@ pub(crate) struct RestoreState {
     /// Whether a test restore has passed all checks on its copies. The test's last step then verifies the repositories.
     #[serde(default)]
     pub(crate) has_passed: bool,
-    /// The commands that the switch has cancelled. The units reopen once these commands have stopped.
+    /// The commands that the switch has cancelled. The restore continues once these commands have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cancelled_commands: Vec<CancelledCommand>,
 }
@@ -95,6 +97,27 @@ pub(crate) struct RestoredUnit {
 }
 
 impl RestoreState {
+    /// The plan of a restore that replaces no database, and closes no unit.
+    pub(crate) fn of_files(operation: &str, params: &RestoreApplication) -> Self {
+        Self {
+            operation: operation.to_owned(),
+            application: params.application.clone(),
+            purpose: Purpose::InPlace,
+            time: params.time,
+            copy: String::new(),
+            reads_replaced: false,
+            masking: None,
+            units: BTreeMap::new(),
+            live: Vec::new(),
+            sealed: BTreeMap::new(),
+            blocked_since: None,
+            closed_at: None,
+            switched_at: None,
+            has_passed: false,
+            cancelled_commands: Vec::new(),
+        }
+    }
+
     pub(super) fn target(&self) -> RecoveryTarget {
         self.time
             .map_or(RecoveryTarget::Latest, RecoveryTarget::Time)

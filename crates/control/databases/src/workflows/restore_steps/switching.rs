@@ -73,8 +73,8 @@ impl Attempt<'_> {
     }
 
     /// Replaces each restored unit's database by its copy, in batches. The units stay closed until all of them have
-    /// switched.
-    pub(crate) fn switch(&mut self) -> ApiResult<Progress> {
+    /// switched. Also replaces the application's processes, and cancels its commands.
+    pub(crate) fn switch(&mut self, replaces_files: bool) -> ApiResult<Progress> {
         let mut pending = Vec::new();
         for id in self.restore.units.keys() {
             let unit = self.unit(id)?;
@@ -85,7 +85,7 @@ impl Attempt<'_> {
 
         // The processes are replaced in the transaction of the last batch.
         let is_last = pending.len() <= BATCH;
-        if is_last && matches!(self.replace_programs()?, Progress::Waiting) {
+        if is_last && matches!(self.replace_programs(replaces_files)?, Progress::Waiting) {
             return Ok(Progress::Waiting);
         }
 
