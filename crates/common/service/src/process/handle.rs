@@ -33,7 +33,7 @@ pub const ENV_RECORD: &str = "DUJIANG_RECORD";
 /// The extension of the file beside the record in which the supervisor of a sandbox reports its isolation.
 pub(crate) const ISOLATION_EXTENSION: &str = "isolation";
 /// The extension of the file beside a process record that lists files which the sandboxed program has written.
-pub(crate) const WRITTEN_EXTENSION: &str = "written";
+pub(crate) const REFUSALS_EXTENSION: &str = "written";
 /// How long to wait for a process to exit after `SIGKILL`. Only a process in uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a process is checked on a kernel without pidfds, and thus how late its exit can be noticed there.

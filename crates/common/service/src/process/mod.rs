@@ -14,7 +14,7 @@ pub use activity::{children_of, is_stopped};
 pub use crash_loop::Exits;
 pub use exception::last_exception;
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
-pub(crate) use handle::{ISOLATION_EXTENSION, WRITTEN_EXTENSION};
+pub(crate) use handle::{ISOLATION_EXTENSION, REFUSALS_EXTENSION};
 pub use log::{append_log, remove_log, rotate, tail};
 pub use output::{LimitedLog, OutputRelay};
 pub use rate_limit::RateLimit;

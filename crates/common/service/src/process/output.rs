@@ -41,6 +41,15 @@ impl OutputRelay {
     ///
     /// `owner` is the program's user if that differs from this process's. Only the owner of a pipe can open `/dev/stdout`.
     pub fn attach(command: &mut Command, owner: Option<u32>) -> io::Result<Self> {
+        Self::attach_observed(command, owner, |_| {})
+    }
+
+    /// Like [`Self::attach`], and also shows each part of the output to `observe`.
+    pub(crate) fn attach_observed(
+        command: &mut Command,
+        owner: Option<u32>,
+        observe: impl Fn(&[u8]) + Send + 'static,
+    ) -> io::Result<Self> {
         let (output, writer) = io::pipe()?;
         if owner.is_some() {
             fchown(&writer, owner, None)?;
@@ -51,7 +60,7 @@ impl OutputRelay {
         let (stopped, stop) = io::pipe()?;
         let thread = thread::Builder::new()
             .name("output".to_owned())
-            .spawn(move || relay(&output, &stopped, LimitedLog::new(io::stdout())))?;
+            .spawn(move || relay(&output, &stopped, LimitedLog::new(io::stdout()), observe))?;
 
         Ok(Self {
             stop: Some(stop),
@@ -71,7 +80,12 @@ impl Drop for OutputRelay {
 
 /// Copies a program's output to its log. Returns at the end of the output, or soon after `stopped` is closed, because a
 /// descendant of the program may keep the pipe open.
-fn relay(mut output: &PipeReader, stopped: &PipeReader, mut log: LimitedLog<impl AsFd>) {
+fn relay(
+    mut output: &PipeReader,
+    stopped: &PipeReader,
+    mut log: LimitedLog<impl AsFd>,
+    observe: impl Fn(&[u8]),
+) {
     let mut buffer = vec![0; READ_BYTES];
     let mut final_reads = 0;
 
@@ -87,6 +101,8 @@ fn relay(mut output: &PipeReader, stopped: &PipeReader, mut log: LimitedLog<impl
                 log.record(&buffer[..length]);
                 if log.limit.is_skipping() {
                     thread::sleep(FLOOD_PAUSE);
+                } else {
+                    observe(&buffer[..length]);
                 }
             }
             // The pipe is empty.
@@ -217,7 +233,7 @@ mod tests {
         descendant.write_all(b"last words").unwrap();
 
         let (stopped, _) = io::pipe().unwrap();
-        relay(&output, &stopped, LimitedLog::new(file.as_file()));
+        relay(&output, &stopped, LimitedLog::new(file.as_file()), |_| {});
         assert_eq!(fs::read(file).unwrap(), b"last words");
     }
 }

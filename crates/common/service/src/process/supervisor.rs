@@ -228,14 +228,14 @@ impl Worker {
             tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
         }
 
-        let written = self
+        let refusals = self
             .spec
             .record
-            .with_extension(super::handle::WRITTEN_EXTENSION);
+            .with_extension(super::handle::REFUSALS_EXTENSION);
         let isolation = self.spec.record.with_extension(ISOLATION_EXTENSION);
         if let Err(error) = crate::files::remove_file(&self.spec.record)
             .and(crate::files::remove_file(&isolation))
-            .and(crate::files::remove_file(&written))
+            .and(crate::files::remove_file(&refusals))
         {
             tracing::warn!(process = self.spec.name, %error, "a process record cannot be removed");
         }

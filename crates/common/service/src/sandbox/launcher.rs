@@ -321,8 +321,8 @@ impl Sandbox {
         })
     }
 
-    /// Completes a read-only root: mounts the writable paths that have a volume, and starts to report refused writes to
-    /// the agent. Call this once, after [`Self::mount_fuse`] and before the program starts. Blocks on the volumes.
+    /// Completes a read-only root: mounts the writable paths that have a volume. Call this once, after
+    /// [`Self::mount_fuse`] and before the program starts. Blocks on the volumes.
     pub fn open_paths(&self) -> io::Result<()> {
         let Some((root, namespace)) = self.root.as_ref().zip(self.namespace.as_ref()) else {
             return Ok(());
@@ -330,8 +330,7 @@ impl Sandbox {
 
         root.attach_volumes(namespace, &self.mounts, |program| {
             self.command(program, &BTreeMap::new())
-        })?;
-        root.refusals.as_ref().map_or(Ok(()), Refusals::watch)
+        })
     }
 
     /// The first paths outside its writable paths that the program has tried to write, as for
@@ -363,7 +362,13 @@ impl Sandbox {
 
     /// Sends the output of a [`Self::command`] through a pipe that the program's user owns. Drop the relay after its exit.
     pub fn relay_output(&self, command: &mut Command) -> io::Result<OutputRelay> {
-        OutputRelay::attach(command, geteuid().is_root().then_some(self.spec.uid))
+        let owner = geteuid().is_root().then_some(self.spec.uid);
+        match self.root.as_ref().and_then(|root| root.refusals.clone()) {
+            Some(refusals) => {
+                OutputRelay::attach_observed(command, owner, move |part| refusals.read_output(part))
+            }
+            None => OutputRelay::attach(command, owner),
+        }
     }
 
     /// The network in which the sandboxed program runs, through which its supervisor can listen on and connect to the

@@ -2,12 +2,14 @@
 //!
 //! A read-only mount would tell only the program. The kernel's means to observe a failed call either stop the program
 //! for each call, as seccomp and ptrace do, or trace the whole host. The root is therefore an overlay whose upper layer
-//! is a **full** tmpfs. The program can create a name there, but its first byte fails with `ENOSPC`, and the name stays
-//! for the supervisor to find. Reads go to the lower layer, and no call waits for the supervisor.
+//! is a **full** tmpfs, in which the supervisor finds each name that the program creates. [`OpenGuard`] refuses a new file
+//! when it is opened. On a kernel that does not support that, the file's first byte fails with `ENOSPC`. Reads go to the
+//! lower layer, and never wait for the supervisor.
 //!
-//! The release's own files belong to root, in sticky directories, so the program can neither change nor remove them.
+//! The release's own files belong to root, in sticky directories, so the program can neither change nor remove them. Such
+//! an attempt leaves no trace, so only the program's [messages](release_errors) name the file.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -19,8 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::below;
 use super::mount_namespace::{run, script};
+use super::open_guard::OpenGuard;
+use super::release_errors;
 use super::spec::APP_DIR;
-use crate::process::{ENV_RECORD, WRITTEN_EXTENSION};
+use crate::process::{ENV_RECORD, REFUSALS_EXTENSION};
 use crate::{files, lock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,7 +44,7 @@ mount -n -t overlay -o lowerdir=root,upperdir=refused/upper,workdir=refused/work
 /// Up to three paths that the program of the process with the record `record` could not write, also before a restart.
 /// A path starts with `./`, `~/` or `/`, and a directory ends with a slash.
 pub fn read_refused_writes(record: &Path) -> Vec<String> {
-    let list = files::read_json::<List>(&record.with_extension(WRITTEN_EXTENSION));
+    let list = files::read_json::<List>(&record.with_extension(REFUSALS_EXTENSION));
     list.unwrap_or_default().map_or_default(|list| list.refused)
 }
 
@@ -56,6 +60,8 @@ pub(super) struct Refusals {
     /// The overlay's upper layer.
     upper: File,
     mounted_at: SystemTime,
+    /// The release's files, on the host.
+    release: PathBuf,
     home: PathBuf,
     /// The file for [`read_refused_writes`], if an agent has started this process.
     list: Option<PathBuf>,
@@ -63,47 +69,69 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Mounts the overlay on the directory `root`, which must have that name, in the current mount namespace.
-    pub(super) fn mount(root: &Path, home: &Path) -> io::Result<Self> {
+    /// Mounts the overlay on the directory `root`, which must have that name, in the current mount namespace. A thread
+    /// watches the overlay until the result is dropped.
+    pub(super) fn mount(root: &Path, home: &Path) -> io::Result<Arc<Self>> {
         let dir = files::parent(root);
         let mut command = script(MOUNT);
         command.current_dir(dir);
         run(command)?;
 
         let upper = File::open(dir.join("refused/upper"))?;
+        let guard = OpenGuard::new(&upper, File::open(root)?)
+            .inspect_err(
+                |error| tracing::debug!(%error, "a refused file can be opened on this host"),
+            )
+            .ok();
         let record = env::var_os(ENV_RECORD).map(PathBuf::from);
-        Ok(Self {
+        let refusals = Arc::new(Self {
             mounted_at: upper.metadata()?.modified()?,
             upper,
+            release: below(root, APP_DIR),
             home: home.to_owned(),
-            list: record.map(|record| record.with_extension(WRITTEN_EXTENSION)),
+            list: record.map(|record| record.with_extension(REFUSALS_EXTENSION)),
             found: Mutex::default(),
-        })
-    }
+        });
 
-    /// Starts a thread that calls [`Self::collect`] until the list is full or the sandbox is dropped.
-    pub(super) fn watch(self: &Arc<Self>) -> io::Result<()> {
-        let refusals = Arc::downgrade(self);
+        let watched = Arc::downgrade(&refusals);
+        let collect = move || watched.upgrade().map(|refusals| refusals.collect());
         let watch = move || {
-            while refusals
-                .upgrade()
-                .is_some_and(|refusals| refusals.collect().len() < PATHS_MAX)
-            {
-                thread::sleep(POLL_INTERVAL);
+            while collect().is_some() {
+                match &guard {
+                    Some(guard) => guard.serve(POLL_INTERVAL, || drop(collect())),
+                    None => thread::sleep(POLL_INTERVAL),
+                }
             }
         };
         thread::Builder::new()
             .name("refusals".to_owned())
-            .spawn(watch)
-            .map(drop)
+            .spawn(watch)?;
+        Ok(refusals)
     }
 
-    /// Returns the first refused paths, and tells the log and the agent about new ones.
+    /// Returns the first refused paths.
     pub(super) fn collect(&self) -> Vec<String> {
+        let upper = PathBuf::from(format!("/proc/self/fd/{}", self.upper.as_raw_fd()));
+        self.extend(|found| self.search(&upper, Path::new("/"), found))
+    }
+
+    /// Looks in a part of the program's output for files of the release that the program could not change.
+    pub(super) fn read_output(&self, part: &[u8]) {
+        let text = String::from_utf8_lossy(part);
+        self.extend(|found| {
+            for path in release_errors::files_in(&text, &self.release) {
+                self.add(&Path::new(APP_DIR).join(path), false, found);
+            }
+        });
+    }
+
+    /// Lets `find` add paths unless the list is full, and tells the log and the agent about the new ones.
+    fn extend(&self, find: impl FnOnce(&mut Vec<String>)) -> Vec<String> {
         let mut found = lock(&self.found);
         let known = found.len();
-        let upper = PathBuf::from(format!("/proc/self/fd/{}", self.upper.as_raw_fd()));
-        self.search(&upper, Path::new("/"), &mut found);
+        if known < PATHS_MAX {
+            find(&mut found);
+        }
 
         for path in &found[known..] {
             tracing::warn!(path, "a write outside `paths` of dujiang.yaml fails");
@@ -137,7 +165,7 @@ impl Refusals {
                 has_own_entry = true;
                 // A socket or a link needs no space, and Python runs without its cache.
                 if (metadata.is_file() || metadata.is_dir()) && !path.ends_with("__pycache__") {
-                    self.add(&path, &metadata, found);
+                    self.add(&path, metadata.is_dir(), found);
                 }
             } else if metadata.is_dir() {
                 self.search(upper, &path, found);
@@ -147,15 +175,16 @@ impl Refusals {
         // Many programs remove a file that they could not fill, which leaves only the directory's time. Elsewhere,
         // bubblewrap's mount points change that time too.
         if !has_own_entry
+            && found.is_empty()
             && (dir.starts_with(APP_DIR) || dir.starts_with(&self.home))
             && let Ok(metadata) = fs::metadata(&place)
             && metadata.modified().is_ok_and(|at| at > self.mounted_at)
         {
-            self.add(dir, &metadata, found);
+            self.add(dir, true, found);
         }
     }
 
-    fn add(&self, path: &Path, metadata: &Metadata, found: &mut Vec<String>) {
+    fn add(&self, path: &Path, is_dir: bool, found: &mut Vec<String>) {
         let relative =
             |base: &Path, sign| Some(Path::new(sign).join(path.strip_prefix(base).ok()?));
         let path = relative(Path::new(APP_DIR), ".")
@@ -165,7 +194,7 @@ impl Refusals {
         let text = path.to_string_lossy();
         let printable = text.chars().filter(|character| !character.is_control());
         let mut name: String = printable.take(PATH_CHARS_MAX).collect();
-        if metadata.is_dir() && !name.ends_with('/') {
+        if is_dir && !name.ends_with('/') {
             name.push('/');
         }
 

@@ -112,7 +112,7 @@ impl Root {
             command.args([&layout.scratch, &layout.root]);
             command.args(&layout.scratch_dirs);
             run(command)?;
-            Ok(refusals.ok().map(Arc::new))
+            Ok(refusals.ok())
         })?;
         Ok(())
     }

@@ -104,16 +104,34 @@ fn write_elsewhere_fails_and_is_named() {
         ("mkdir -p /data/up/2027; date > /data/up/2027/a", "/data/"),
         ("mkdir -p /opt/shop/up; date > /opt/shop/up/a", "/opt/shop/"),
         ("date > ~/test.db", "~/test.db"),
-        ("date > static/a || { rm static/a; false; }", "./static/"),
+        ("touch installed.lock", "./installed.lock"),
+        (
+            "python3 -c \"open('static/a', 'w').write('a')\"",
+            "./static/a",
+        ),
     ] {
         let sandbox = host.start(&[]).unwrap();
         run(&sandbox, "cat main.py; date > /tmp/a; mkdir __pycache__").unwrap();
         assert_eq!(sandbox.refused_writes(), [""; 0]);
 
         run(&sandbox, script).unwrap_err();
-        let refused = sandbox.refused_writes();
-        assert_eq!(refused.first().unwrap(), expected);
+        assert_eq!(sandbox.refused_writes(), [expected]);
+        run(&sandbox, &format!("test ! -f {expected}")).unwrap();
     }
+}
+
+#[test]
+#[ignore = "engines: needs root to create sandboxes"]
+fn refused_change_of_the_release_is_named() {
+    let host = Host::new();
+    let sandbox = host.start(&[]).unwrap();
+
+    let mut command = sandbox.command("python3", &BTreeMap::new());
+    command.args(["-c", "open('static/a.css', 'a')"]);
+    let relay = sandbox.relay_output(&mut command).unwrap();
+    assert!(!command.status().unwrap().success());
+    drop(relay);
+    assert_eq!(sandbox.refused_writes(), ["./static/a.css"]);
 }
 
 #[test]
@@ -126,7 +144,7 @@ fn release_and_system_cannot_change() {
         ": > main.py",
         "rm -f main.py",
         "mv static other",
-        "touch a; mv -f a main.py",
+        "ln -s /tmp/a a; mv -f a main.py",
         "chmod 777 static",
         "mv /app /other",
         "mv /etc /other",
