@@ -24,4 +24,4 @@ pub use metadata::{BuildOutputs, Metadata, digest_of_inputs};
 pub use package::{
     PACKAGE_BYTES_MAX, contains, extract, flush, pack, pack_source, read_metadata, unpack, validate,
 };
-pub use timers::{ScheduledMethod, Scheduler, TIMERS_FILE, Timers, find_timers};
+pub use timers::{ScheduledMethod, Scheduler, TIMERS_FILE, Timers, commands, find_timers};

@@ -20,7 +20,7 @@ use crate::digest::{sha256, sha256_of_file};
 use crate::error::{ArtifactError, file_error};
 use crate::files::{check_inside, expand, is_dependency, list_files, read_text, read_verbatim};
 use crate::junit::summarize_tests;
-use crate::timers::{TIMERS_FILE, find_timers};
+use crate::timers::{TIMERS_FILE, Timers, find_timers};
 use crate::{libraries, scripts};
 
 const PROVENANCE_FILE: &str = "provenance.json";
@@ -322,6 +322,14 @@ impl Metadata {
                 error,
             })?;
         Ok(sbom.components.map_or(0, |components| components.len()))
+    }
+
+    /// Whether the program has a generator of ids that derives its worker from the MAC address.
+    pub fn has_derived_workers(&self) -> bool {
+        let found = self.0.get(TIMERS_FILE);
+        found.is_some_and(|json| {
+            serde_json::from_str(json).is_ok_and(|found: Timers| found.has_derived_workers)
+        })
     }
 
     /// The text of the OpenAPI document that describes the release's API; `None` if the project has no such document.

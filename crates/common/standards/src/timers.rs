@@ -9,6 +9,7 @@ use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::process::WEB;
 use dujiang_artifact::Timers;
+use dujiang_artifact::commands::{base_name, scheduler_of, simple_commands};
 use dujiang_release::project::Project;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -279,6 +280,14 @@ impl Application {
             return if java.is_empty() { vec![web] } else { java };
         }
 
+        if extension == "sh" {
+            return matching(&|process| {
+                process
+                    .words()
+                    .any(|word| base_name(word) == base_name(file))
+            });
+        }
+
         // Django runs a management command only by its name.
         let named = matching(&|process| process.words().any(|word| names_module(word, stem)));
         if !named.is_empty() || file.contains("management/commands/") {
@@ -330,56 +339,6 @@ impl Process {
         let mut found = self.commands.iter().filter_map(|words| scheduler_of(words));
         found.find(|name| !(is_locked && name.starts_with("celery")))
     }
-}
-
-/// Splits a command line, which may contain a shell script, into the words of its simple commands.
-fn simple_commands(command_line: &[String]) -> Vec<Vec<String>> {
-    let script = command_line
-        .join(" ")
-        .replace("\\\n", " ")
-        .replace(['"', '\''], " ");
-    let commands = script.split([';', '&', '|', '\n', '(', ')']);
-    commands
-        .map(|command| {
-            command
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        })
-        .filter(|words| !words.is_empty())
-        .collect()
-}
-
-/// The scheduler that one simple command starts, if each copy of that scheduler runs every job. `rqscheduler` and
-/// `rq worker --with-scheduler` take a lock in Redis, and are safe.
-fn scheduler_of(words: &[String]) -> Option<&'static str> {
-    /// The options of Celery whose value could be the word `beat`.
-    const OPTIONS: [&str; 6] = ["-A", "--app", "-Q", "--queues", "-n", "--hostname"];
-
-    (0..words.len()).find_map(|index| {
-        let has = |argument: &str| {
-            let mut pairs = words[index..].windows(2);
-            pairs.any(|pair| pair[1] == argument && !OPTIONS.contains(&pair[0].as_str()))
-        };
-
-        match base_name(&words[index]) {
-            "celery" if has("worker") && (has("-B") || has("--beat")) => {
-                Some("celery worker --beat")
-            }
-            "celery" if has("beat") && !has("worker") => Some("celery beat"),
-            "rq" if has("cron") && !has("worker") => Some("rq cron"),
-            "taskiq" if has("scheduler") => Some("taskiq scheduler"),
-            "artisan" if has("schedule:work") => Some("artisan schedule:work"),
-            "cron" | "crond" if has("-f") || has("-n") => Some("cron"),
-            "supercronic" => Some("supercronic"),
-            "periodiq" => Some("periodiq"),
-            _ => None,
-        }
-    })
-}
-
-fn base_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// Whether a word of a command names the source file whose path without extension is `stem`: as `jobs/clock.py`,

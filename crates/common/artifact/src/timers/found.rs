@@ -16,6 +16,8 @@ pub struct Timers {
     pub unreadable: BTreeMap<String, String>,
     /// Whether the program selects `RedBeat`, the scheduler of Celery that takes a lock.
     pub has_redbeat: bool,
+    /// Whether the program has a generator of ids that derives its worker from the MAC address.
+    pub has_derived_workers: bool,
 }
 
 /// A compiled method with the annotation `@Scheduled`.
@@ -27,10 +29,13 @@ pub struct ScheduledMethod {
     pub has_lock: bool,
 }
 
-/// A use of a scheduling library.
+/// The methods that start a repeating task on Java's `Timer` and `ScheduledExecutorService`, and on Spring's `TaskScheduler`.
+pub(super) const JAVA_REPEATS: [&str; 2] = ["scheduleAtFixedRate", "scheduleWithFixedDelay"];
+
+/// A use of a scheduling library, or of a language's own repeating timer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Scheduler {
-    /// The library's name.
+    /// The name of the library, the command or the function.
     pub name: String,
     /// The path of the source file, the class file or the archive.
     pub file: String,
@@ -65,6 +70,11 @@ impl Search {
                     file,
                     line,
                 }));
+        }
+        if self.timers.has_redbeat {
+            self.timers
+                .schedulers
+                .retain(|scheduler| !scheduler.name.starts_with("celery"));
         }
         self.timers
     }

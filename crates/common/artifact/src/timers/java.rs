@@ -14,13 +14,16 @@ use dujiang_sbom::jar;
 use zip::ZipArchive;
 
 use super::class_file::{SearchError, mentions, scheduled_methods};
-use super::found::{Search, extension, is_settings};
+use super::found::{JAVA_REPEATS, Scheduler, Search, extension, is_settings};
 
 /// The most bytes that one search reads from class files and archives, so that a decompression bomb ends quickly.
 const READ_BYTES_MAX: u64 = 2 << 30;
 const CLASS_DIRS: [&str; 2] = ["BOOT-INF/classes/", "WEB-INF/classes/"];
 /// The packages of Quartz and of its integration, which a shaded archive has among the application's classes.
 const QUARTZ_PACKAGES: [&str; 2] = ["org/quartz/", "org/springframework/scheduling/"];
+
+/// The first version of MyBatis-Plus whose worker is a setting.
+const MYBATIS_PLUS_WITH_WORKER: [u32; 3] = [3, 5, 7];
 
 trait Input: Read + Seek {}
 impl<T: Read + Seek> Input for T {}
@@ -91,6 +94,25 @@ fn is_library(path: &str) -> bool {
         && !path.contains("build/libs/")
 }
 
+/// The version of MyBatis-Plus, if `path` is the library with its generator of ids. Empty if the library has been merged
+/// into another archive.
+fn mybatis_plus_version(path: &str) -> Option<Vec<u32>> {
+    if path == "com/baomidou/mybatisplus/core/toolkit/Sequence.class" {
+        return Some(Vec::new());
+    }
+
+    let version = path
+        .rsplit('/')
+        .next()?
+        .strip_prefix("mybatis-plus-core-")?;
+    Some(
+        version
+            .split(['.', '-'])
+            .map_while(|part| part.parse().ok())
+            .collect(),
+    )
+}
+
 /// The package of a class file or a class, with slashes and a final slash. Empty for the default package.
 fn package_of(class: &str) -> &str {
     class.trim_end_matches(|character| character != '/')
@@ -99,6 +121,17 @@ fn package_of(class: &str) -> &str {
 impl<'a> Tree<'a> {
     /// Searches an application's classes and modules, and returns the application's identity.
     fn search_application(&mut self, search: &mut Search) -> Identity {
+        // Only a build's own start of Spring Boot gives MyBatis-Plus its worker.
+        let gets_defaults =
+            matches!(&self.source, Source::Directory(_, prefix) if prefix.starts_with(JAVA_DIR));
+        let mut versions = self
+            .paths
+            .iter()
+            .filter_map(|path| mybatis_plus_version(path));
+        search.timers.has_derived_workers |= versions.any(|version| {
+            !gets_defaults || version.as_slice() < MYBATIS_PLUS_WITH_WORKER.as_slice()
+        });
+
         let main_package = self.main_package();
         let in_class_dirs: Vec<(&String, &str)> = self
             .paths
@@ -221,6 +254,16 @@ impl<'a> Tree<'a> {
         {
             search.quartz_triggers.insert((self.place(path), None));
         }
+
+        if let Some(name) = JAVA_REPEATS.iter().find(|name| mentions(&class, name)) {
+            search.timers.schedulers.insert(Scheduler {
+                name: (*name).to_owned(),
+                file: self.place(path),
+                line: None,
+            });
+        }
+        search.timers.has_derived_workers |=
+            mentions(&class, "hutool/") && mentions(&class, "Snowflake");
 
         let methods = scheduled_methods(&class)?;
         if !methods.is_empty() {

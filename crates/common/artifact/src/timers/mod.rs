@@ -1,9 +1,11 @@
-//! Finds the timers in a program's own code, which every instance of the program would run.
+//! Finds the timers in a program's own code, which every instance of the program would run, and the generators of ids
+//! that tell only few instances apart.
 //!
 //! Libraries are not searched, and a scheduler among the dependencies counts only if the program's own code uses it.
 //! Many libraries contain a timer for their housekeeping, which is right in every instance.
 
 mod class_file;
+pub mod commands;
 mod found;
 mod java;
 mod sources;

@@ -1,12 +1,13 @@
-//! Finds the uses of scheduling libraries in the source files of Python, JavaScript and Java.
+//! Finds schedulers and repeating timers in the source files of Python, JavaScript and Java, and in shell scripts.
 //!
 //! Libraries that coordinate through a database or Redis are not listed: for example Agenda, `BullMQ`, rq-scheduler
-//! and `JobRunr`. Neither is `setInterval`, which mostly refreshes an instance's own state.
+//! and `JobRunr`.
 
 use std::fs;
 use std::path::Path;
 
-use super::found::{Scheduler, Search, code_lines, extension, is_settings};
+use super::commands::{scheduler_of, simple_commands};
+use super::found::{JAVA_REPEATS, Scheduler, Search, code_lines, extension, is_settings};
 
 /// A larger source file is generated, such as a bundle with all libraries.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -41,10 +42,34 @@ const NODE: [Library; 7] = [
     ),
 ];
 const QUARTZ: [&str; 3] = ["TriggerBuilder.", "newTrigger(", "TriggerFactoryBean("];
+/// Only a file with one of these words runs in Node.js, and not in a browser.
+const NODE_SIGNS: [&str; 5] = [
+    "module.exports",
+    "process.env.PORT",
+    "\"node:",
+    "'node:",
+    " = require(",
+];
+/// The directories of files for browsers.
+const BROWSER_DIRS: [&str; 8] = [
+    "assets",
+    "client",
+    "frontend",
+    "public",
+    "resources",
+    "static",
+    "webapp",
+    "www",
+];
 
 pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
     for path in paths.iter().filter(|path| !is_test(path)) {
         let read = || read_small(&dir.join(path)).unwrap_or_default();
+        let found = |name: &str, line| Scheduler {
+            name: name.to_owned(),
+            file: (*path).to_owned(),
+            line: Some(line),
+        };
         match extension(path) {
             "py" => {
                 let text = read();
@@ -56,14 +81,32 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
                     .extend(uses(path, &text, &PYTHON, is_python_import));
             }
             "js" | "cjs" | "mjs" | "ts" | "cts" | "mts" => {
-                search
-                    .timers
-                    .schedulers
-                    .extend(uses(path, &read(), &NODE, is_node_import));
+                let text = read();
+                let schedulers = &mut search.timers.schedulers;
+                schedulers.extend(uses(path, &text, &NODE, is_node_import));
+                if runs_in_node(path, &text) {
+                    let line = first_call(&text, &["setInterval("]);
+                    schedulers.extend(line.map(|line| found("setInterval", line)));
+                }
+            }
+            "sh" => {
+                for (number, line) in code_lines(&read()) {
+                    let commands = simple_commands(&[line.to_owned()]);
+                    let name = commands.iter().find_map(|words| scheduler_of(words));
+                    let name = name.filter(|_| !line.contains("RedBeatScheduler"));
+                    search
+                        .timers
+                        .schedulers
+                        .extend(name.map(|name| found(name, number)));
+                }
             }
             "java" | "kt" => {
                 let text = read();
                 search.read_quartz_settings(&text);
+                let mut repeats = JAVA_REPEATS.iter();
+                let repeat =
+                    repeats.find_map(|name| Some(found(name, first_call(&text, &[name])?)));
+                search.timers.schedulers.extend(repeat);
                 if text.contains(".quartz.")
                     && let Some(line) = first_call(&text, &QUARTZ)
                 {
@@ -76,6 +119,12 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
             _ => {}
         }
     }
+}
+
+fn runs_in_node(path: &str, text: &str) -> bool {
+    !path.split('/').any(|dir| BROWSER_DIRS.contains(&dir))
+        && !text.contains("window.")
+        && NODE_SIGNS.iter().any(|sign| text.contains(sign))
 }
 
 fn is_test(path: &str) -> bool {

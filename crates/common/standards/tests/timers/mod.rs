@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Cursor, Write as _};
 
-use dujiang_artifact::{BuildOutputs, Metadata};
+use dujiang_artifact::{BuildOutputs, Metadata, find_timers};
 use dujiang_release::project::Project;
 use dujiang_release::release::Provenance;
 use dujiang_standards::{Files, SourceOptions, read_project, subjects_of_files};
@@ -260,6 +260,57 @@ fn class_that_cannot_be_read_passes_only_in_a_singleton() {
 }
 
 #[test]
+fn repeating_task_in_an_archive_is_refused() {
+    let class = class_with("Jobs", &["scheduleWithFixedDelay"], &[0, 0]);
+    let archive = zip(&[BOOT, ("BOOT-INF/classes/Jobs.class", &class)]);
+    assert_eq!(refusals(SEVERAL, &[("shop.jar", &archive)]).len(), 1);
+}
+
+#[test]
+fn generator_without_a_configured_worker_is_recorded() {
+    let hutool = class_with(
+        "Ids",
+        &["cn/hutool/core/util/IdUtil", "getSnowflakeNextId"],
+        &[0, 0],
+    );
+    let other = class_with("Ids", &["cn/hutool/core/util/StrUtil"], &[0, 0]);
+    let library = |version: &str| format!("BOOT-INF/lib/mybatis-plus-core-{version}.jar");
+    let recent = zip(&[BOOT, (&library("3.5.19"), b"")]);
+
+    for (path, content, expected) in [
+        (
+            ".java/app/BOOT-INF/classes/Ids.class".to_owned(),
+            hutool,
+            true,
+        ),
+        (
+            ".java/app/BOOT-INF/classes/Ids.class".to_owned(),
+            other,
+            false,
+        ),
+        (format!(".java/app/{}", library("3.5.5")), Vec::new(), true),
+        (
+            format!(".java/app/{}", library("3.5.19")),
+            Vec::new(),
+            false,
+        ),
+        ("shop.jar".to_owned(), recent, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let place = dir.path().join(&path);
+        fs::create_dir_all(place.parent().unwrap()).unwrap();
+        fs::write(place, content).unwrap();
+
+        let found = find_timers(dir.path(), [path.as_str()]).unwrap_or_default();
+        assert_eq!(
+            found.contains(r#""has_derived_workers":true"#),
+            expected,
+            "{path}"
+        );
+    }
+}
+
+#[test]
 fn quartz_needs_clustering() {
     let triggers = class_with("Jobs", &["org/quartz/TriggerBuilder"], &[0, 0]);
     let property = "spring.quartz.properties.org.quartz.jobStore.isClustered";
@@ -320,6 +371,8 @@ fn scheduler_in_a_command_is_refused_with_its_process() {
 fn library_counts_where_the_program_uses_it() {
     const PYTHON: &str = "from apscheduler.schedulers.background import BackgroundScheduler\nBackgroundScheduler().start()\n";
     const NODE: &str = "const cron = require('node-cron');\ncron.schedule('* * * * *', charge);\n";
+    const INTERVAL: &str = "const http = require('http');\nsetInterval(charge, 1000);\n";
+    const SCRIPT: &str = "#!/bin/sh\ncelery -A shop beat &\nexec celery -A shop worker\n";
     const CLOCK: &str = "processes: {clock: {command: python clock.py, singleton: true}}";
     const BEAT: &str = "processes: {beat: {command: celery beat, singleton: true}}";
 
@@ -375,6 +428,21 @@ fn library_counts_where_the_program_uses_it() {
             None,
         ),
         ("", "a.js", "setInterval(refresh, 1000);", None),
+        ("", "server.js", INTERVAL, Some("server.js:2: setInterval")),
+        ("", "public/a.js", INTERVAL, None),
+        (
+            "",
+            "src/Fees.java",
+            "pool.scheduleAtFixedRate(charge, 0, 1, DAYS);",
+            Some("src/Fees.java:1: scheduleAtFixedRate"),
+        ),
+        (
+            "processes: {jobs: {command: bash bin/jobs.sh}}",
+            "bin/jobs.sh",
+            SCRIPT,
+            Some("bin/jobs.sh:2: celery beat"),
+        ),
+        ("", "bin/jobs.sh", SCRIPT, None),
         ("", "a.py", "from schedule.models import Event", None),
     ] {
         let project = format!("{SEVERAL}command: gunicorn shop.wsgi\n{fields}");
