@@ -261,7 +261,7 @@ impl Inventory {
             return 0;
         };
 
-        let servers = if cache.durable {
+        let servers = if cache.is_durable() {
             application.spec.data_centers.len() as u64
         } else {
             self.host_count(application)

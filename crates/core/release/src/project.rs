@@ -136,6 +136,7 @@ pub struct Project {
     singleton: Option<bool>,
     #[serde(default)]
     pub idempotent_timers: bool,
+    pub snowflake_workers: Option<u16>,
     members: Option<MemberSetSpec>,
     #[serde(default)]
     uses: BTreeMap<String, Option<String>>,
@@ -411,6 +412,7 @@ impl Project {
             // The template omits these fields if they have their defaults.
             json!({"volume": null, "start_timeout_s": null}),
             json!({"members": null, "uses": {}}),
+            json!({"snowflake_workers": self.snowflake_workers}),
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),
             // `ApplicationSpec::inherit` replaces a missing value.

@@ -119,7 +119,7 @@ fn web_instances<'a>(
 /// decides for each path.
 fn is_active_active(cache: &ResourceCache, application: &Application) -> bool {
     let spec = &application.spec;
-    let has_local_cache = spec.cache.is_some_and(|cache| !cache.durable);
+    let has_local_cache = spec.cache.is_some_and(|cache| !cache.is_durable());
     if spec.workload() == Workload::Sdk
         || has_local_cache
         || spec.routes.iter().any(|rule| rule.key != KeySource::None)

@@ -228,7 +228,8 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         connector: spec.workload().connector(),
         is_singleton: spec.is_singleton() && application.is_active(),
         // The one instance of a singleton uses one cache, wherever the primary is.
-        has_local_cache: spec.cache.is_some_and(|cache| !cache.durable) && !spec.is_singleton(),
+        has_local_cache: spec.cache.is_some_and(|cache| !cache.is_durable())
+            && !spec.is_singleton(),
         is_in_dmz: cache.is_in_dmz(application.scope()),
         metrics: spec.metrics.clone(),
         grants: grants(cache, application),

@@ -464,7 +464,10 @@ fn preparatory_spec(
         spec.database = true;
         spec.database_options.clone_from(&planned.database_options);
     }
-    spec.cache = spec.cache.or(planned.cache);
+    // A queue that the new version fills must not be replaced at the switch.
+    if spec.cache.is_none() || planned.has_durable_cache() && !spec.has_durable_cache() {
+        spec.cache = planned.cache;
+    }
 
     (spec != existing.spec).then_some(spec)
 }

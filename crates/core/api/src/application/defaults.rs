@@ -8,8 +8,8 @@ use crate::application::paths::Paths;
 use crate::application::route::KeySource;
 
 impl ApplicationSpec {
-    /// Fills in `singleton`, for the application and for each worker, and `paths`. `stored` is the spec that this spec
-    /// replaces.
+    /// Fills in `singleton`, for the application and for each worker, `cache.durable` and `paths`. `stored` is the spec
+    /// that this spec replaces.
     pub fn inherit(&mut self, stored: Option<&Self>) {
         if self.is_placeholder() || self.sdk || self.members.is_some() {
             return;
@@ -38,6 +38,12 @@ impl ApplicationSpec {
                 Some(earlier) if !is_singleton && !earlier.is_singleton() => earlier.singleton,
                 _ => is_singleton.then_some(true),
             };
+        }
+
+        // Workers usually take their jobs from the cache, and an ordinary cache is emptied at every move.
+        let holds_data = self.worker_count() > 0 || stored.is_some_and(Self::has_durable_cache);
+        if let Some(cache) = self.cache.as_mut().filter(|_| holds_data) {
+            cache.durable.get_or_insert(true);
         }
 
         if stored.is_none_or(|stored| stored.paths.is_some()) {
@@ -112,6 +118,30 @@ mod tests {
 
             let found = (new.is_singleton(), new.processes["beat"].is_singleton());
             assert_eq!(found, expected, "{stored:?} to {written:?}");
+        }
+    }
+
+    #[test]
+    fn cache_is_durable_with_workers_unless_it_declares_otherwise() {
+        let cached = |durable: Option<bool>, has_worker: bool| {
+            let mut fields = if has_worker {
+                with_worker(None, None)
+            } else {
+                json!({})
+            };
+            fields["cache"] = json!({"memory_mib": 16, "durable": durable});
+            spec(&fields)
+        };
+        let durable = cached(Some(true), false);
+
+        for (mut new, stored, expected) in [
+            (cached(None, false), None, false),
+            (cached(None, true), None, true),
+            (cached(Some(false), true), None, false),
+            (cached(None, false), Some(&durable), true),
+        ] {
+            new.inherit(stored);
+            assert_eq!(new.has_durable_cache(), expected);
         }
     }
 

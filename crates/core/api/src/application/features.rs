@@ -13,15 +13,23 @@ pub struct CacheSpec {
     /// Memory in MiB, beyond which the least recently used keys are evicted. A durable cache refuses writes instead.
     pub memory_mib: u32,
     /// Whether all instances share one persistent primary, with a replica in each other data center. Otherwise each host has
-    /// its own volatile server.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub durable: bool,
+    /// its own volatile server. If omitted, a durable cache stays durable, and an application with workers gets a durable
+    /// cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durable: Option<bool>,
     /// Whether a replica that is not in sync may replace a lost primary, which loses any number of writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unclean_failover: bool,
     /// Which keyspace notifications the cache publishes; `generic` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace_events: Option<KeyspaceEvents>,
+}
+
+impl CacheSpec {
+    /// Whether the cache is persistent and replicated.
+    pub fn is_durable(self) -> bool {
+        self.durable == Some(true)
+    }
 }
 
 /// The keyspace notifications of a cache: `none`, `generic` for expirations, evictions and commands such as `DEL`, or

@@ -354,7 +354,8 @@ pub struct ApplicationStatus {
     /// The instance that must become ready before the other instances of its revision start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_instance: Option<FirstInstance>,
-    /// The revision that is being rolled out, or was rolled out last. Absent unless the application has singletons.
+    /// The revision whose singletons should run: the one that is being rolled out, once the singletons' host has its
+    /// release. Absent unless the application has singletons.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target_revision: Option<u64>,
     /// Which host runs the application's singletons. Absent if the application has never had one.
@@ -425,7 +426,11 @@ impl ApplicationStatus {
     /// The set of instances that runs the canary's revision in a data center; `None` if there is no canary, or the data
     /// center has no such set.
     pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
-        let revision = self.canary.as_ref()?.revision;
+        self.set_in(dc, self.canary.as_ref()?.revision)
+    }
+
+    /// The set of instances that runs `revision` in a data center.
+    pub fn set_in(&self, dc: &DcId, revision: u64) -> Option<InstanceSet> {
         let DataCenterInstances { serving, idle } = self.instances_in(dc);
         idle.into_iter()
             .chain([serving])

@@ -5,6 +5,7 @@ mod defaults;
 pub mod features;
 pub mod instances;
 pub mod member_set;
+pub mod numbers;
 pub mod paths;
 pub mod process;
 pub mod relay;
@@ -113,6 +114,10 @@ pub struct ApplicationSpec {
     /// `members` or a route with a `key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub singleton: Option<bool>,
+    /// How many workers the program's generator of ids can tell apart. A spec that needs more instance numbers is refused.
+    /// A deployment sets 32 if the release has Hutool's generator, or MyBatis-Plus without a configured worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snowflake_workers: Option<u16>,
     /// Runs the command as one member in each data center, with a stable address and a local volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSetSpec>,
@@ -463,7 +468,7 @@ impl ApplicationSpec {
 
     /// Whether the application has a cache that is persistent and replicated.
     pub fn has_durable_cache(&self) -> bool {
-        self.cache.is_some_and(|cache| cache.durable)
+        self.cache.is_some_and(CacheSpec::is_durable)
     }
 
     /// The number of hosts that the application needs in each of its data centers.

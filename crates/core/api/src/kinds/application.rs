@@ -124,6 +124,7 @@ impl Kind for ApplicationSpec {
         validate_resources(spec, others, errors);
         validate_cache(spec, old, errors);
         super::stateful::validate(spec, old, errors);
+        crate::application::numbers::validate(spec, old, errors);
         super::members::validate(new, old, errors);
         super::published_port::validate(new, old, others, errors);
         validate_hostnames(new, others, errors);
@@ -427,17 +428,17 @@ fn validate_database(
 fn validate_cache(spec: &ApplicationSpec, old: Option<&Application>, errors: &mut FieldErrors) {
     errors.require(
         spec.cache
-            .is_none_or(|cache| cache.durable || !cache.unclean_failover),
+            .is_none_or(|cache| cache.is_durable() || !cache.unclean_failover),
         "spec.cache.unclean_failover",
         "applies only with `durable: true`",
     );
 
     if let Some(old) = old
         .and_then(|old| old.spec.cache)
-        .filter(|cache| cache.durable)
+        .filter(|cache| cache.is_durable())
     {
         errors.require(
-            spec.cache.is_some_and(|new| new.durable && new.memory_mib >= old.memory_mib),
+            spec.cache.is_some_and(|new| new.is_durable() && new.memory_mib >= old.memory_mib),
             "spec.cache",
             format!("a durable cache holds data until its application is deleted; keep `durable: true` and at least {} MiB", old.memory_mib),
         );

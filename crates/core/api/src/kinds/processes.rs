@@ -46,9 +46,11 @@ pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         format!("at most {INSTANCES_MAX} workers can run on each host"),
     );
     errors.require(
-        spec.worker_count() == 0 || spec.cache.is_none_or(|cache| cache.durable),
+        spec.worker_count() == 0
+            || spec.runs_on_one_host()
+            || spec.cache.is_none_or(|cache| cache.durable != Some(false)),
         "spec.cache",
-        "an ordinary cache would lose the workers' queue at every move; set `durable: true`",
+        "each host has its own ordinary cache, so the workers would not share one queue; set `durable: true`",
     );
     errors.require(
         spec.release.is_some() || !spec.processes.contains_key(RELEASE),

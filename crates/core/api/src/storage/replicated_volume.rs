@@ -21,7 +21,8 @@ pub const FULL: &str = "the volume is full; delete files, or raise volume.quota_
 /// The milliseconds after which the kernel kills a stalled server of the object store, with the writes that it holds.
 pub const STALL_MS_MAX: u64 = 15_000;
 /// The longest time, in milliseconds, for which a write can still take effect after its mount was killed: a stall of
-/// the filer, and then etcd's request timeout of 11 seconds. The next writer waits this long.
+/// the filer, and then etcd's request timeout of 11 seconds. The next writer waits this long if a write is
+/// unfinished.
 pub const LATE_WRITE_MS_MAX: u64 = STALL_MS_MAX + 15_000;
 
 /// A `ReplicatedVolume` resource, which has the same id as its application.

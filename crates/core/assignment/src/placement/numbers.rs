@@ -9,15 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::application::Application;
 use dujiang_api::application::instances::{InstancePlacement, UniqueNumbers};
+use dujiang_api::application::numbers::{DERIVED_WORKERS, for_commands};
 use dujiang_api::application::process::ProcessSpec;
 use dujiang_api::application::workload::Workload;
 use dujiang_types::HostId;
 
 /// The generators that a Snowflake id can tell apart. Only an application that needs more numbers gets higher ones.
 const CYCLE: u16 = 1_024;
-const REMAINDERS: u16 = 32;
-/// A release command and a one-off command may run at the same time.
-const COMMANDS_MIN: usize = 2;
+const REMAINDERS: u16 = DERIVED_WORKERS;
 
 /// Adds and removes numbers in `next`, until each host has those that the application's revisions need.
 pub(super) fn allocate(application: &Application, next: &mut BTreeMap<HostId, InstancePlacement>) {
@@ -30,15 +29,12 @@ pub(super) fn allocate(application: &Application, next: &mut BTreeMap<HostId, In
 
     let revisions = application.status.revisions.iter();
     let processes = revisions.map(|revision| &revision.template.processes);
-    let (mut workers, mut commands) = (0, COMMANDS_MIN);
+    let (mut workers, mut commands) = (0, 0);
     for processes in processes.chain([&application.spec.processes]) {
         let count =
             |(name, process): (&String, &ProcessSpec)| usize::from(process.worker_count(name));
-        let scheduled = processes
-            .values()
-            .filter(|process| process.schedule.is_some());
         workers = workers.max(processes.iter().map(count).sum());
-        commands = commands.max(scheduled.count() + 1);
+        commands = commands.max(for_commands(processes));
     }
 
     // The numbers that this plan frees still count, because their instances have yet to stop.

@@ -116,14 +116,14 @@ impl Caches {
             let discarded_at = self.discard_unloadable_data(view, server).await;
             if let Some((_, driver)) = self.drivers.get(&server.id) {
                 self.has_loaded_keys &= driver.set_keys(&server.keys);
-            } else if server.spec.durable {
+            } else if server.spec.is_durable() {
                 self.has_loaded_keys = false;
                 self.start_driver(view, server, discarded_at);
             }
         }
         self.good_starts
             .retain(|id, _| self.drivers.contains_key(id));
-        let durable = servers.iter().filter(|server| server.spec.durable);
+        let durable = servers.iter().filter(|server| server.spec.is_durable());
         let access = durable.map(|server| (server.id.clone(), server.access(view)));
         self.context.publish_access(access.collect());
 
@@ -277,7 +277,7 @@ impl LocalCache {
     fn of(view: &HostView<'_>, id: &AppId, application: &Application) -> Option<Self> {
         let host = &view.options.host;
         let spec = application.spec.cache?;
-        if spec.durable && !view.resources.caches.get(id)?.members.contains_key(host) {
+        if spec.is_durable() && !view.resources.caches.get(id)?.members.contains_key(host) {
             return None;
         }
 
@@ -290,7 +290,7 @@ impl LocalCache {
         let keys = keys.trusted();
         let scratch = view.options.dir().join(SCRATCH_DIR).join(id.as_str());
 
-        let (config, dir, volatile) = if spec.durable {
+        let (config, dir, volatile) = if spec.is_durable() {
             let dir = view
                 .options
                 .durable_caches_dir()
@@ -318,7 +318,7 @@ impl LocalCache {
             (cache.config(), scratch.join("server"), Some(cache))
         };
 
-        let is_private = !spec.durable && application.spec.runs_on_one_host();
+        let is_private = !spec.is_durable() && application.spec.runs_on_one_host();
         let singleton = application.status.singleton.as_ref();
         Some(Self {
             id: id.clone(),
@@ -387,7 +387,7 @@ impl LocalCache {
     /// reload if the server's current certificate has expired or is from before a CA rotation. That happens when a host
     /// returns after an outage.
     fn is_locked_out(&self) -> bool {
-        if !self.spec.durable {
+        if !self.spec.is_durable() {
             return false;
         }
         let (Ok(last), Ok(next)) = (
