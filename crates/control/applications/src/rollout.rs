@@ -25,7 +25,7 @@ use dujiang_api::application::instances::{
     ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
     UPDATED,
 };
-use dujiang_api::protocol::report::InstanceReport;
+use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_control_core::conditions;
 use dujiang_types::DcId;
@@ -80,13 +80,14 @@ pub(crate) fn advance(
         .as_ref()
         .map(|canary| canary.revision)
         .filter(|candidate| *candidate != revision);
-    status.target_revision = status
-        .needs_lease()
-        .then_some(candidate.unwrap_or(revision));
+    let next = candidate.unwrap_or(revision);
+    if !awaits_download(&status, hosts, next) {
+        status.target_revision = status.needs_lease().then_some(next);
+    }
     let rollout = Rollout {
         application,
         all_hosts: hosts,
-        revision: candidate.unwrap_or(revision),
+        revision: next,
         previous: previous.as_ref(),
         now,
     };
@@ -148,6 +149,33 @@ pub(crate) fn advance(
     remove_unused_revisions(&mut status, revision, candidate);
     first_instance::update(&mut status, application, hosts);
     status
+}
+
+/// Whether the singleton of the revision `next` still lacks its release on the singleton's host. The old singleton serves
+/// meanwhile, because gateways hold requests only for a limited time.
+fn awaits_download(
+    status: &ApplicationStatus,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+    next: u64,
+) -> bool {
+    let release_of = |revision| {
+        let template = status.template(revision)?;
+        template.singleton.then_some(&template.release)
+    };
+    let releases = status
+        .target_revision
+        .and_then(release_of)
+        .zip(release_of(next));
+    let mut all = first_instance::all_hosts(hosts);
+    let holder = all.find(|(_, host)| status.singleton_host() == Some(&host.name));
+
+    releases.is_some_and(|(old, new)| new.is_some() && new != old)
+        && holder.is_some_and(|(_, host)| {
+            let mut reports = host.instances.range(..FIRST_WORKER);
+            !reports.any(|(_, report)| {
+                report.revision == next && report.note != Dependency::Release.note()
+            })
+        })
 }
 
 /// Describes an instance that has not received its current settings. Such an instance reopens a complete rollout.
@@ -388,6 +416,14 @@ impl Rollout<'_> {
         })
     }
 
+    /// The name under which an instance logs, such as `orders-0`, or `orders-64 (beat)` for a worker.
+    fn instance_name(&self, host: &HostState, set: InstanceSet, number: u16) -> String {
+        let workers = self.application.workers(&host.name, set);
+        let group = workers.iter().find(|group| group.numbers.contains(&number));
+        let process = group.map_or_default(|group| format!(" ({})", group.name));
+        format!("{}-{number}{process}", self.application.name())
+    }
+
     /// Returns the status and reason for the application's condition if an instance of `set` is not ready on some host.
     /// Returns `None` if all instances are ready.
     fn not_ready(
@@ -491,14 +527,12 @@ impl Rollout<'_> {
                 .and_then(|report| report.fault().map(str::to_owned))
                 .or_else(|| is_late.then(late))
             {
-                Some(cause) => (
-                    ConditionStatus::False,
-                    format!(
-                        "{failed} {}-{number} on {} {cause}{advice}{log}",
-                        self.application.name(),
-                        host.name
-                    ),
-                ),
+                Some(cause) => {
+                    let instance = self.instance_name(host, set, number);
+                    let reason =
+                        format!("{failed} {instance} on {} {cause}{advice}{log}", host.name);
+                    (ConditionStatus::False, reason)
+                }
                 None => (ConditionStatus::Unknown, starting),
             },
         )

@@ -80,8 +80,11 @@ impl SingletonView {
             .host
             .as_ref()
             .is_some_and(|host| self.candidates.contains(host));
-        // Singletons that have just left a host on which they were stuck do not return for the primary's sake.
-        let follows = self.is_away_from_primary && timer.allows_move(self.now_ms);
+        // A starting program may be in the middle of its migration. Singletons that have just left a host on which they
+        // were stuck do not return for the primary's sake.
+        let follows = self.is_away_from_primary
+            && self.holder == Holder::Ready
+            && timer.allows_move(self.now_ms);
         let moves = other.is_some() && !is_silent && (is_stuck || follows || !is_candidate);
         if moves && is_stuck {
             timer.moved_ms = Some(self.now_ms);
@@ -171,6 +174,11 @@ mod tests {
             (Holder::Ready, &["b"], (Some("a"), 1, true, false)),
             (Holder::Ready, &[], (Some("a"), 1, false, true)),
             (Holder::Ready, &["home", "a"], (Some("a"), 1, true, false)),
+            (
+                Holder::NotReady(String::new()),
+                &["home", "a"],
+                (Some("a"), 1, false, false),
+            ),
             (Holder::Silent, &["home"], (Some("a"), 1, false, false)),
             (Holder::Unproven, &["b"], (Some("a"), 1, false, false)),
             (

@@ -47,7 +47,7 @@ pub(super) fn starter<'a>(
     let status = &application.status;
     let first = status.first_instance.as_ref()?;
     let (dc, host) = all_hosts(hosts).find(|(_, host)| first.host.as_ref() == Some(&host.name))?;
-    let set = set_of(status, dc, first.revision)?;
+    let set = status.set_in(dc, first.revision)?;
 
     let process = status.template(first.revision)?.first_process()?;
     let mut numbers = if process == WEB {
@@ -84,7 +84,7 @@ pub(super) fn update(
         return;
     }
 
-    let suitable = all_hosts(hosts).filter(|(dc, _)| set_of(status, dc, first.revision).is_some());
+    let suitable = all_hosts(hosts).filter(|(dc, _)| status.set_in(dc, first.revision).is_some());
     let best = suitable.min_by_key(|(_, host)| first.host.as_ref() != Some(&host.name));
     // A new leader has no reports yet, which must not stop the instance.
     if let Some((_, host)) = best {
@@ -93,13 +93,9 @@ pub(super) fn update(
     status.first_instance = Some(first);
 }
 
-fn all_hosts(hosts: &BTreeMap<DcId, Vec<HostState>>) -> impl Iterator<Item = (&DcId, &HostState)> {
+pub(super) fn all_hosts(
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+) -> impl Iterator<Item = (&DcId, &HostState)> {
     let by_dc = hosts.iter();
     by_dc.flat_map(|(dc, hosts)| hosts.iter().map(move |host| (dc, host)))
-}
-
-fn set_of(status: &ApplicationStatus, dc: &DcId, revision: u64) -> Option<InstanceSet> {
-    let sets = status.instances_in(dc);
-    let mut both = sets.idle.into_iter().chain([sets.serving]);
-    both.find(|set| set.revision == revision)
 }

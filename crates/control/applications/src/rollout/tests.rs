@@ -4,7 +4,6 @@ use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::CanaryTraffic;
 use dujiang_api::application::member_set::{MemberHealth, MemberReport};
-use dujiang_api::protocol::report::Dependency;
 use dujiang_release::rollout::RolloutSpec;
 use jiff::SignedDuration;
 use serde_json::json;
@@ -668,4 +667,30 @@ fn crashing_revision_reaches_one_member_and_can_be_rolled_back() {
     cluster.lost = None;
     assert_eq!(cluster.run(), [""; 0]);
     assert!(is_complete(&cluster.application));
+}
+
+#[test]
+fn old_singleton_runs_until_its_host_has_the_new_release() {
+    let release =
+        |name: &str| serde_json::from_value(json!({"name": name, "package_sha256": name})).ok();
+    let mut platform = Platform::new();
+    platform.application.spec.singleton = Some(true);
+    platform.application.spec.release = release("old");
+    let lease = json!({"host": "a", "epoch": 1, "ready": true});
+    platform.application.status.singleton = serde_json::from_value(lease).unwrap();
+    platform.run();
+
+    let placement = json!({"a": {"dc": "a", "has_replica": false, "cache_port": 1, "ports": []}});
+    platform.application.status.placement = serde_json::from_value(placement).unwrap();
+    platform.application.spec.release = release("new");
+    platform.deploy("v2");
+    for (dependency, expected) in [
+        (Dependency::Release, "v1"),
+        (Dependency::OtherRevision, "v2"),
+    ] {
+        platform.waits_for = Some(dependency);
+        platform.run();
+        let routed = platform.application.routed_set(&"a".parse().unwrap());
+        assert_eq!(platform.command(routed), expected);
+    }
 }

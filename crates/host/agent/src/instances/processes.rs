@@ -114,6 +114,15 @@ struct Stopping {
 /// The dependency that keeps a workload from starting, and the error message if that dependency has failed.
 type Obstacle = (Dependency, Option<String>);
 
+/// The obstacle to report for a workload whose attachment is `missing`. A missing release comes first, because the control
+/// plane lets the other revision run until that release has arrived.
+fn first_obstacle(earlier: Option<Obstacle>, missing: Obstacle) -> Obstacle {
+    match (earlier, missing.0) {
+        (Some(download @ (Dependency::Release, _)), Dependency::OtherRevision) => download,
+        _ => missing,
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Processes {
     instances: ProcessSet,
@@ -343,7 +352,7 @@ impl Runtime for Processes {
             let attachment =
                 Attachment::of(view, workload, mount.as_ref().map(|mount| &mount.spec))
                     .unwrap_or_else(|missing| {
-                        obstacle = Some(missing);
+                        obstacle = Some(first_obstacle(obstacle.take(), missing));
                         Attachment::default()
                     });
 

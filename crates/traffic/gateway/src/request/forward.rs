@@ -348,7 +348,7 @@ async fn via_instances(
     }
 
     AttemptResult::NotExecuted(problem::unavailable(
-        "The application has no ready instance in this data center.",
+        "The application has no ready instance for this request.",
     ))
 }
 
