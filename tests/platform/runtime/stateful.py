@@ -1,4 +1,4 @@
-"""Takes Gitea and Synapse, which must run only once, through deployments, moves, faults and a restore.
+"""Takes Gitea, Synapse and a server for uploads, which must run only once, through deployments, moves, faults and a restore.
 
 It needs root, a running platform, and the variables that suite.py describes. After `deploy`, any phase can run by itself.
 """
@@ -35,13 +35,16 @@ CENSUS_INTERVAL = 0.1
 class Program:
     """An example, and the writes that it has acknowledged."""
 
+    projects = ROOT / "examples"
+    has_volume = True
+
     def __init__(self):
         self.client = Client(f"{self.name}.localhost")
         self.acknowledged = []
         self.gateways = DATA_CENTERS
 
     def deploy(self, files=None, status=0):
-        project = shutil.copytree(ROOT / "examples" / self.name, Path(WORKSPACE.name, unique(self.name)))
+        project = shutil.copytree(self.projects / self.name, Path(WORKSPACE.name, unique(self.name)))
         for name, text in {"version": unique("version"), **(files or {})}.items():
             (project / name).write_text(text)
         self.prepare(project)
@@ -155,6 +158,7 @@ class Gitea(Program):
 class Synapse(Program):
     name = "synapse"
     start_file = "start.py"
+    has_volume = False
 
     def is_server(self, arguments):
         return "synapse.app.homeserver" in arguments
@@ -189,10 +193,34 @@ class Synapse(Program):
         assert {self.call(dc, token, "account/whoami").status for dc in DATA_CENTERS} == {401}
 
 
+class Inbox(Program):
+    name = "inbox"
+    projects = Path(__file__).parent / "programs"
+
+    def is_server(self, arguments):
+        return "inbox.py" in arguments
+
+    def prepare(self, _):
+        """Needs nothing but its own files."""
+
+    def sign_up(self):
+        """Has no accounts."""
+
+    def write(self, dc):
+        name = unique("upload")
+        response = self.client.via(dc).request(f"/uploads/{name}", name * 1_000)
+        assert response.status == 201, response
+        return name
+
+    def verify(self):
+        for name in self.acknowledged:
+            assert self.client.request(f"/uploads/{name}").body == name * 1_000, f"lost: {name}"
+
+
 def wait_recovered(program):
     cluster.wait_control()
     cluster.wait_replicated()
-    if isinstance(program, Gitea):
+    if program.has_volume:
         dujiang("wait", "replicatedvolume", program.name, "--for", "condition=Replicated", "--timeout", f"{RECOVERY_TIMEOUT}s")
 
 
@@ -206,9 +234,12 @@ def redeploy(program):
 def move(program):
     host = program.singleton()["host"]
     with program.in_use():
-        cluster.move(program.name, next(dc for dc in DATA_CENTERS if dc != host))
-        assert program.singleton()["host"] == host
+        target = next(dc for dc in DATA_CENTERS if dc != host)
+        cluster.move(program.name, target)
+        program.wait_for_successor(host)
+        assert program.singleton()["host"] == target
 
+    host = target
     with program.in_use():
         dujiang("datacenter", "drain", host)
         program.wait_for_successor(host)
@@ -290,7 +321,7 @@ def restore(program):
         pass
 
 
-PROGRAMS = {program.name: program for program in [Gitea, Synapse]}
+PROGRAMS = {program.name: program for program in [Gitea, Synapse, Inbox]}
 PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, cut_off, stall, loss, restore]}
 
 
@@ -303,7 +334,7 @@ def main():
     program = PROGRAMS[arguments.example]()
     try:
         if "deploy" in arguments.phases:
-            if isinstance(program, Gitea):
+            if program.has_volume:
                 with cluster.in_scope(cluster.PLATFORM):
                     dujiang("apply", "-f", ROOT / "examples/storage.yaml")
             program.deploy()

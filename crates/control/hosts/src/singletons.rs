@@ -170,7 +170,7 @@ fn is_away_from_primary(
     let status = &application.status;
     let dc_of = |host: Option<&HostId>| Some(&status.placement.get(host?)?.dc);
 
-    // A move would distort the analysis of a rollout, or restart a program in the middle of its migration.
+    // A move would distort the analysis of a rollout.
     status.canary.is_none()
         && unit_of(cache, application).is_some_and(|unit| {
             let home = Some(&unit.status.home);
@@ -252,9 +252,10 @@ fn review(
     id: LeaseId,
 ) -> LeaseState {
     let cache = cluster.unguarded_snapshot();
-    let has_volume = application.declared_volume().is_some();
+    let must_wait = application.declared_volume().is_some()
+        && cluster.check_feature(Feature::VolumeTakeover).is_err();
     let conditions = EndConditions {
-        late_write_ms: if has_volume { LATE_WRITE_MS_MAX } else { 0 },
+        late_write_ms: if must_wait { LATE_WRITE_MS_MAX } else { 0 },
         is_holder_removed: !cache.hosts.contains_key(&id.host),
     };
     let acquirable_ms = cache.restored.as_ref().map_or(0, |_| RESTORE_WAIT_MS);

@@ -182,6 +182,8 @@ pub enum Feature {
     S3Addressing,
     /// An earlier server chooses a singleton's successor without asking the peers.
     SingletonPromises,
+    /// An earlier agent mounts a volume without a look at the last writer's unfinished writes.
+    VolumeTakeover,
 }
 
 impl Feature {
@@ -202,6 +204,7 @@ impl Feature {
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
+            Self::VolumeTakeover => ([0, 3, 0], "a volume's quick takeover"),
         }
     }
 }

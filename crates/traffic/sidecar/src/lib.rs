@@ -59,7 +59,7 @@ use crate::bucket::mount::BucketMount;
 use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::endpoints::Endpoints;
-use crate::ingress::Upstream;
+use crate::ingress::{Upstream, VolumeSync};
 pub use crate::member::LocalVolume;
 use crate::member::{Member, MemberSetup, Scripts};
 use crate::program::launcher::{self, LaunchedProgram};
@@ -226,11 +226,13 @@ async fn supervise(
         return member::serve(member, listener, program, grace, shutdown).await;
     }
 
+    let volume = launch.and_then(|launch| launch.sandbox.as_ref()?.volume.as_deref());
     let upstream = Upstream::new(
         context.clone(),
         network.clone(),
         ports.program,
         &options.template,
+        volume.map(VolumeSync::open).transpose()?,
         is_in_pod,
     );
     serve_requests(&context, listener, upstream, program, grace, shutdown).await

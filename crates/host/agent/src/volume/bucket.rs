@@ -6,7 +6,8 @@
 //! | `state.json` | The [`VolumeState`] |
 //! | `snapshots/request` | The ID of the snapshot that a backup needs |
 //! | `snapshots/ID/N` | Block number N as it was when that snapshot began |
-//! | `uploads/ID` | An object before it gets its name. One that an interrupted write has left can share its data with a block, and must not be deleted. |
+//! | `uploads/ID` | An object before it gets its name |
+//! | `abandoned/ID` | An upload that an interrupted write has left. It can share its data with a block, and must not be deleted. |
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,9 +21,11 @@ use dujiang_types::HostId;
 use dujiang_types::error::chain;
 use futures_util::TryFutureExt as _;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use serde::Deserialize;
 
 pub(super) const BLOCK_BYTES: usize = 64 << 10;
 pub(super) const SNAPSHOT_REQUEST: &str = "snapshots/request";
+const UPLOADS: &str = "uploads";
 /// The number of blocks that are transferred at a time.
 pub(super) const CONCURRENCY: usize = 16;
 /// The timeout of one attempt to read or upload.
@@ -37,6 +40,21 @@ pub(super) fn block_name(number: u64) -> String {
 
 pub(super) fn preserved_block_name(snapshot: &str, number: u64) -> String {
     format!("snapshots/{snapshot}/{number}")
+}
+
+/// The first page of a directory, as the filer lists it.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    /// `null` in an empty directory. The field must exist, so that no other answer counts as an empty listing.
+    #[serde(deserialize_with = "Option::deserialize")]
+    entries: Option<Vec<Entry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    full_path: String,
 }
 
 #[derive(Debug, Clone)]
@@ -86,6 +104,37 @@ impl VolumeBucket {
             .map(drop)
     }
 
+    /// The names of some uploads that have not got their final name; empty only if there are none.
+    pub(super) async fn unfinished_uploads(&self) -> io::Result<Vec<String>> {
+        let listing = self.get(&format!("{UPLOADS}/")).await?;
+        let listing: Option<Listing> = listing
+            .map(|json| serde_json::from_slice(&json))
+            .transpose()?;
+
+        let entries = listing
+            .and_then(|listing| listing.entries)
+            .unwrap_or_default();
+        let ids = entries
+            .iter()
+            .filter_map(|entry| entry.full_path.rsplit('/').next());
+        Ok(ids.map(str::to_owned).collect())
+    }
+
+    /// Sets aside the uploads that interrupted writes have left. No such write may still take effect.
+    pub(super) async fn abandon_uploads(&self) -> io::Result<()> {
+        for id in self.unfinished_uploads().await? {
+            let (from, to) = (format!("{UPLOADS}/{id}"), format!("abandoned/{id}"));
+            // A backup may have renamed its own upload meanwhile. Any other upload is found again.
+            if let Err(error) = self.rename(&from, &to).await {
+                tracing::debug!(
+                    error = chain(&error.without_url()),
+                    "cannot abandon an upload"
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Reads a block; `None` if the block was never written.
     pub(super) async fn get_block(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match self.get(name).await? {
@@ -115,7 +164,11 @@ impl VolumeBucket {
 
     /// Sends a request without a body. Returns `None` if the object does not exist.
     async fn send(&self, method: Method, name: &str) -> reqwest::Result<Option<Vec<u8>>> {
-        let response = self.request(method, name).send().await?;
+        // Only with this header is the listing of a directory in JSON.
+        let request = self
+            .request(method, name)
+            .header("accept", "application/json");
+        let response = request.send().await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
@@ -126,7 +179,7 @@ impl VolumeBucket {
     /// The filer completes an abandoned upload whenever a stalled volume server resumes. Under its final name, that upload
     /// would replace a newer block. A rename involves only the filer and its etcd member, whose stalls are bounded.
     async fn upload_and_rename(&self, name: &str, content: &[u8]) -> reqwest::Result<()> {
-        let temporary = format!("uploads/{}", uuid::Uuid::new_v4());
+        let temporary = format!("{UPLOADS}/{}", uuid::Uuid::new_v4());
         let upload = self
             .request(Method::PUT, &temporary)
             .header("content-type", "application/octet-stream");
@@ -138,10 +191,12 @@ impl VolumeBucket {
             .bytes()
             .await?;
 
-        let rename = self.request(
-            Method::POST,
-            &format!("{name}?mv.from={}/{temporary}", self.path),
-        );
+        self.rename(&temporary, name).await
+    }
+
+    /// The filer creates the new name before it removes the old name.
+    async fn rename(&self, from: &str, to: &str) -> reqwest::Result<()> {
+        let rename = self.request(Method::POST, &format!("{to}?mv.from={}/{from}", self.path));
         rename
             .timeout(RETRY_FOR)
             .send()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_assignment::VolumeState;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::bucket::{BLOCK_BYTES, CONCURRENCY, VolumeBucket, block_name, preserved_block_name};
 
@@ -40,8 +40,17 @@ fn spans(offset: u64, length: usize) -> impl Iterator<Item = (u64, Range<usize>)
 }
 
 impl Image {
-    /// Becomes the writer of the image. The caller must hold the singleton lease.
-    pub(super) async fn open(bucket: VolumeBucket) -> io::Result<Self> {
+    /// Becomes the writer of the image. The caller must hold the singleton lease, so the last writer has been killed.
+    ///
+    /// A write of that writer can still take effect during `late_write`, but only as the rename of an upload, and that
+    /// upload keeps its old name until then. Without such an upload, nothing has to be waited for.
+    pub(super) async fn open(bucket: VolumeBucket, late_write: Duration) -> io::Result<Self> {
+        let quiet_at = Instant::now() + late_write;
+        if !bucket.unfinished_uploads().await?.is_empty() {
+            tracing::info!("waiting for the last writer's unfinished writes");
+            sleep_until(quiet_at).await;
+        }
+
         let state = VolumeState {
             writer: Some(uuid::Uuid::new_v4().to_string()),
             snapshot: None,

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::storage::replicated_volume::{FULL, MARKER_FILE};
+use dujiang_api::storage::replicated_volume::{FULL, LATE_WRITE_MS_MAX, MARKER_FILE};
 use dujiang_assignment::StorageAssignment;
 use dujiang_service::files;
 use dujiang_service::lease_file::{LeaseFile, open_lock};
@@ -128,7 +128,8 @@ impl MountSettings {
             ));
         }
 
-        let mut image = Image::open(bucket.clone()).await?;
+        let mut image =
+            Image::open(bucket.clone(), Duration::from_millis(LATE_WRITE_MS_MAX)).await?;
         let needs_format = image.state().size_bytes == 0;
         let size_bytes = image.state().size_bytes.max(self.size_bytes);
         if !needs_format {
@@ -228,6 +229,8 @@ async fn probe(
             state.snapshot = request.map(|id| String::from_utf8_lossy(&id).into_owned());
         })
         .await?;
+    // The image is locked, so none of its writes is in flight. What is left would only delay the next writer.
+    bucket.abandon_uploads().await?;
 
     Ok(usage.available_bytes < AVAILABLE_BYTES_MIN || usage.available_files == 0)
 }

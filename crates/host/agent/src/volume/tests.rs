@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::{Method, StatusCode, Uri};
 use dujiang_service::lock;
+use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::bucket::{BLOCK_BYTES, VolumeBucket};
 use super::image::Image;
 use super::snapshot::Snapshot;
 
+/// A writer that waited for late writes would hang its test.
+const NEVER: Duration = Duration::from_hours(1);
 const BLOCKS: usize = 6;
 const SIZE: usize = BLOCKS * BLOCK_BYTES;
 
@@ -28,6 +32,11 @@ async fn start_filer() -> VolumeBucket {
                 objects.insert(uri.path().to_owned(), moved);
             }
             Method::DELETE => objects.retain(|name, _| !name.starts_with(uri.path())),
+            _ if uri.path().ends_with('/') => {
+                let names = objects.keys().filter(|name| name.starts_with(uri.path()));
+                let entries: Vec<_> = names.map(|name| json!({"FullPath": name})).collect();
+                return std::future::ready(Ok(json!({"Entries": entries}).to_string().into()));
+            }
             _ => {}
         }
         std::future::ready(
@@ -73,7 +82,7 @@ async fn scribble(image: &mut Image, model: &mut [u8], values: std::ops::Range<u
 async fn snapshot_and_next_writer_see_the_flushed_writes() {
     let bucket = start_filer().await;
     let mut model = vec![0; SIZE];
-    let mut image = Image::open(bucket.clone()).await.unwrap();
+    let mut image = Image::open(bucket.clone(), NEVER).await.unwrap();
     scribble(&mut image, &mut model, 1..3).await;
 
     for (id, values) in [("first", 3..9), ("second", 9..15)] {
@@ -94,7 +103,7 @@ async fn snapshot_and_next_writer_see_the_flushed_writes() {
         snapshot.verify().await.unwrap();
     }
 
-    let mut successor = Image::open(bucket).await.unwrap();
+    let mut successor = Image::open(bucket, NEVER).await.unwrap();
     assert!(successor.read(5, SIZE - 5).await.unwrap() == model[5..]);
     assert!(
         image.update(|_| {}).await.is_err(),
@@ -108,9 +117,24 @@ async fn mounting_spoils_a_snapshot() {
     let snapshot = Snapshot::begin(&bucket, "first").await.unwrap();
     snapshot.verify().await.unwrap();
 
-    let mut image = Image::open(bucket.clone()).await.unwrap();
+    let mut image = Image::open(bucket.clone(), NEVER).await.unwrap();
     assert!(snapshot.verify().await.is_err());
 
     image.update(|state| state.writer = None).await.unwrap();
     assert!(snapshot.verify().await.is_err());
+}
+
+#[tokio::test]
+async fn next_writer_waits_only_for_an_unfinished_write() {
+    let bucket = start_filer().await;
+    bucket.put("uploads/interrupted", b"block").await.unwrap();
+
+    let late_write = Duration::from_millis(100);
+    let began = tokio::time::Instant::now();
+    Image::open(bucket.clone(), late_write).await.unwrap();
+    assert!(began.elapsed() >= late_write);
+
+    bucket.abandon_uploads().await.unwrap();
+    Image::open(bucket.clone(), NEVER).await.unwrap();
+    assert!(bucket.get("abandoned/interrupted").await.unwrap().is_some());
 }

@@ -5,6 +5,7 @@ mod probes;
 pub(crate) mod program_client;
 mod scrape;
 mod upstream;
+mod volume_sync;
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,6 +30,7 @@ pub(crate) use self::probes::monitor;
 use self::probes::ping;
 pub(crate) use self::upstream::Upstream;
 use self::upstream::{Inner, has_protocol, not_executed};
+pub(crate) use self::volume_sync::VolumeSync;
 use crate::context::Context;
 use crate::direct::callee::Callee;
 use crate::direct::grpc;

@@ -29,6 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::health::Health;
 use super::program_client::{ProgramClient, SendError};
+use super::volume_sync::VolumeSync;
 use crate::context::Context;
 use crate::direct::callee::Callee;
 use crate::dubbo::provider::DubboClient;
@@ -57,6 +58,7 @@ pub(super) struct Inner {
     pub(super) callee: Callee,
     pub(super) health: Health,
     network: Network,
+    volume: Option<VolumeSync>,
     pub(super) port: u16,
     pub(super) probe: Option<String>,
     pub(super) metrics_path: Option<String>,
@@ -74,6 +76,7 @@ impl Upstream {
         network: Network,
         port: u16,
         template: &InstanceTemplate,
+        volume: Option<VolumeSync>,
         is_in_pod: bool,
     ) -> Self {
         let client = ProgramClient::new(network.clone(), port);
@@ -88,6 +91,7 @@ impl Upstream {
             callee: Callee::new(context.clone()),
             context,
             network,
+            volume,
             client,
             health: Health::default(),
             port,
@@ -170,8 +174,22 @@ impl Upstream {
         }
     }
 
-    /// Sends a request to the program's HTTP port, or a Dubbo call to the program's Dubbo port.
+    /// Returns the program's response. If the request may change something, also waits until the program's files are durable.
     async fn exchange(self, request: Request) -> Result<Response, Problem> {
+        let volume = self
+            .0
+            .volume
+            .as_ref()
+            .filter(|_| !request.method().is_safe());
+        let response = self.ask_program(request).await?;
+        if let Some(volume) = volume {
+            volume.sync().await?;
+        }
+        Ok(response)
+    }
+
+    /// Sends a request to the program's HTTP port, or a Dubbo call to the program's Dubbo port.
+    async fn ask_program(&self, request: Request) -> Result<Response, Problem> {
         if has_protocol(&request, Protocol::Dubbo.as_str()) {
             let response = Box::pin(self.0.dubbo.call(request)).await?;
             // A one-way call shows nothing about the program.

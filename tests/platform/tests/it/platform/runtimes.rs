@@ -185,6 +185,13 @@ async fn gitea_keeps_every_acknowledged_push() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and SeaweedFS"]
+async fn upload_without_fsync_survives_its_data_center() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "stateful.py").args(["inbox", "deploy", "loss"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and SeaweedFS"]
 async fn gitea_is_redeployed_moved_and_restored() {
     let cluster = empty_platform().await;
     run(python(&cluster, "stateful.py")
