@@ -248,6 +248,7 @@ async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
     let li = li.on_server(server.open_console().await);
     let changed = |field: &str, value: Value| {
         let mut spec = application("emei");
+        spec["singleton"] = json!(false);
         spec[field] = value;
         spec
     };

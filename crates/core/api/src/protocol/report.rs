@@ -270,7 +270,8 @@ pub enum Dependency {
     OtherRevision,
     /// The instance waits until the host has downloaded the files of its release.
     Release,
-    /// The instance waits until the release command of the application's first rollout has succeeded.
+    /// The instance waits until the release command of the application's first rollout has succeeded, or until a
+    /// restore has replaced the application's files.
     ReleaseCommand,
     /// The instance waits for the exit of a stopping instance that has the same name, port or user.
     Predecessor,
@@ -294,7 +295,7 @@ impl Dependency {
             Self::Lease => "the singleton lease",
             Self::OtherRevision => "the other revision of the singleton",
             Self::Release => "its release",
-            Self::ReleaseCommand => "the release command",
+            Self::ReleaseCommand => "the release command or a restore",
             Self::Predecessor => "an earlier instance to stop",
             Self::Sandbox => "a host that enforces isolation",
             Self::Drill => "the end of a recovery drill",
