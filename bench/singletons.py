@@ -125,6 +125,16 @@ class Singleton:
                 thread.join()
             self.acknowledged += tally.acknowledged
 
+    def wait_for_copies(self, is_complete: bool) -> None:
+        """Waits until the volume's condition `Replicated` has this value, if the singleton has a volume."""
+
+        def is_reached() -> bool:
+            conditions = json.loads(self.platform.run("get", "replicatedvolume", NAME, "-o", "json"))["status"]["conditions"]
+            return any(each["type"] == "Replicated" and each["status"] == "True" for each in conditions) == is_complete
+
+        if self.project["volume"]:
+            wait_until("the object store has noticed", is_reached)
+
     def lose_host(self) -> tuple[float, Tally]:
         """Returns the seconds from the loss of the singleton's data center until its successor starts."""
         host = self.settle()
@@ -132,7 +142,10 @@ class Singleton:
             killed_at = time.time()
             self.platform.kill(host)
             wait_until("a successor answers", lambda: max(tally.starts) > killed_at)
+        # The next loss must not hit an object store that is still recovering from this loss.
+        self.wait_for_copies(is_complete=False)
         self.platform.revive(host)
+        self.wait_for_copies(is_complete=True)
         return min(start for start in tally.starts if start > killed_at) - killed_at, tally
 
     def check_rows(self) -> None:
@@ -162,9 +175,10 @@ def measure(singleton: Singleton, phase: str, samples: int, outage_s: int) -> st
             platform.run("unit", "allow-failover", NAME, check=False)
             losses.append(singleton.lose_host())
         times = [seconds for seconds, _ in losses]
-        failed = sum(len(tally.failures) for _, tally in losses)
+        failures = [failure for _, tally in losses for failure in tally.failures]
+        causes = "".join(f"\n  {cause}" for cause in sorted(set(failures)))
         median = statistics.median(times)
-        return f"the successor started after {median:.1f} s ({min(times):.1f} to {max(times):.1f}); {failed} requests failed"
+        return f"the successor started after {median:.1f} s ({min(times):.1f} to {max(times):.1f}); {len(failures)} requests failed{causes}"
 
     singleton.settle()
     with singleton.in_use() as tally:

@@ -279,6 +279,12 @@ def loss(program):
             program.wait_for_successor(host)
         wait_recovered(program)
 
+    # A filer that follows another filer replays old metadata over new metadata.
+    logs = list(DATA.glob("dc/*/log/dujiang-storage-filer.log"))
+    assert logs or not program.has_volume
+    for log in logs:
+        assert "create filer.store.id" not in log.read_text() and "follow peer" not in log.read_text(), log
+
 
 @functools.cache
 def approver():

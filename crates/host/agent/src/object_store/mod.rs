@@ -1,5 +1,6 @@
 //! Runs the host's share of the object store: an S3 gateway, and SeaweedFS unless an existing service is used.
 
+mod filer_identity;
 mod seaweedfs;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use dujiang_pki::Role;
 use dujiang_service::files::{self, FileVersion};
 use dujiang_service::process::{Priority, Spec};
 use futures_util::future::join_all;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::assignment::ResourceCache;
 use crate::options::Options;
@@ -37,6 +38,8 @@ pub(crate) struct Storage {
     /// The background task that stops the storage servers after a change of their key. Stopping takes seconds, for
     /// which the main loop must not wait.
     stopping: Option<JoinHandle<()>>,
+    /// The assignment for which a task establishes the filers' identity, and that task until it has finished.
+    identity: Option<(Arc<StorageAssignment>, JoinSet<()>)>,
 }
 
 impl Storage {
@@ -49,6 +52,7 @@ impl Storage {
             processes: ProcessSet::new(client),
             failure: None,
             stopping: None,
+            identity: None,
             options,
             dir,
         }
@@ -107,16 +111,38 @@ impl Storage {
             }
         }
 
+        let has_identity = self.has_filer_identity(address);
         let desired = servers
             .into_iter()
             .map(|(spec, port)| DesiredProcess {
                 spec,
                 address: SocketAddr::new(address, port),
-                can_start: true,
+                can_start: has_identity || port != ports::FILER,
                 revision: 0,
             })
             .collect();
         self.processes.apply(desired).await;
+    }
+
+    /// Whether the filer may start. Otherwise the work of [`filer_identity`] begins or continues in the background.
+    fn has_filer_identity(&mut self, address: IpAddr) -> bool {
+        let Some(assignment) = self
+            .prepared
+            .clone()
+            .filter(|assignment| assignment.s3.is_none())
+        else {
+            return false;
+        };
+
+        self.identity
+            .take_if(|(known, _)| known.uid != assignment.uid || known.key != assignment.key);
+        let (_, task) = self.identity.get_or_insert_with(|| {
+            let own = Arc::clone(&assignment);
+            let establish = async move { filer_identity::establish(&own, address).await };
+            (assignment, JoinSet::from_iter([establish]))
+        });
+        task.try_join_next();
+        task.is_empty()
     }
 
     /// Stops all storage processes in the background, so that a later `apply` starts them with a new key. The S3

@@ -20,14 +20,16 @@ pub(super) const SOCKET_FILE: &str = "nbd.sock";
 ///
 /// * `dirsync` and `nodelalloc` make a file durable when it is renamed, because many programs omit that `fsync`.
 /// * A program's user ID differs between hosts. The top directory gets its owner last, so an interrupted change is repeated.
-/// * `resize=` reserves room for the largest volume, so that growing moves no data. resize2fs may demand a full check first.
+/// * `resize=` reserves room for the largest volume, so that growing moves no data. resize2fs may demand a full check first,
+///   so it runs only if the image has grown.
 /// * e2fsck exits with 1 after a repair.
 const SCRIPT: &str = r#"
 if "$1"; then
   mke2fs -q -F -t ext4 -b 4096 -i 8192 -m 0 -E nodiscard,resize=128G,lazy_itable_init=1,lazy_journal_init=1 device/nbd
 else
   e2fsck -p device/nbd || [ $? = 1 ]
-  resize2fs device/nbd || { e2fsck -p -f device/nbd || [ $? = 1 ]; resize2fs device/nbd; }
+  blocks=$(dumpe2fs -h device/nbd 2> /dev/null | sed -n 's/^Block count: *//p')
+  [ "$blocks" = $(($(stat -c %s device/nbd) / 4096)) ] || resize2fs device/nbd || { e2fsck -p -f device/nbd || [ $? = 1 ]; resize2fs device/nbd; }
 fi >&2
 sync device/nbd
 mkdir -p mount

@@ -29,6 +29,9 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// With less available space, the volume is reported as full.
 const AVAILABLE_BYTES_MIN: u64 = 64 << 10;
+/// The signature in the superblock of an ext4 file system, and its place in the image.
+const EXT4_MAGIC: [u8; 2] = [0x53, 0xEF];
+const EXT4_MAGIC_OFFSET: u64 = 1_080;
 /// The size of the status file, which is overwritten in place so that a full disk cannot hide a failure.
 const STATUS_BYTES: usize = 1_024;
 
@@ -130,7 +133,9 @@ impl MountSettings {
 
         let mut image =
             Image::open(bucket.clone(), Duration::from_millis(LATE_WRITE_MS_MAX)).await?;
-        let needs_format = image.state().size_bytes == 0;
+        // A damaged state must not cost the files. mke2fs writes the superblock last.
+        let needs_format =
+            image.state().size_bytes == 0 && image.read(EXT4_MAGIC_OFFSET, 2).await? != EXT4_MAGIC;
         let size_bytes = image.state().size_bytes.max(self.size_bytes);
         if !needs_format {
             // The image must never be smaller than its file system, which is about to grow.
