@@ -111,11 +111,11 @@ pub fn advice(refused: &[String]) -> String {
 
     if keys.contains(".") {
         format!(
-            "the program cannot write {names}; if a restart may discard these files, add `{scratch}` to dujiang.yaml; to keep them, add `volume: {{ quota_mib: 1024 }}`, and configure the program to write below /volume"
+            "the program cannot write {names}; if a restart may discard these files, merge `{scratch}` into dujiang.yaml; to keep them, add `volume: {{ quota_mib: 1024 }}`, and configure the program to write below /volume"
         )
     } else {
         format!(
-            "the program cannot write {names}; if a restart may discard these files, add `{scratch}` to dujiang.yaml; to keep them, add `{volume}` and `volume: {{ quota_mib: 1024 }}`, or with several instances map them to `shared`"
+            "the program cannot write {names}; if a restart may discard these files, merge `{scratch}` into dujiang.yaml; to keep them, add `{volume}` and `volume: {{ quota_mib: 1024 }}`, or with several instances map them to `shared`"
         )
     }
 }
