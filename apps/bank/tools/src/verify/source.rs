@@ -8,7 +8,7 @@ use dujiang_hooks::environment::{Environment, ReplicaEndpoint};
 use dujiang_pki::Identity;
 use dujiang_pki::postgres::Tls;
 use dujiang_types::{DcId, Failure, SlotRange, UnitId};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::Instant;
 use tokio_postgres::types::{FromSqlOwned, ToSql};
 use tokio_postgres::{Client, Config};
@@ -274,13 +274,19 @@ pub(crate) type StalePrimaries = Vec<(UnitId, DcId)>;
 pub(crate) async fn primaries(
     sources: &[UnitSource],
 ) -> Result<(Vec<Primary>, StalePrimaries), Failure> {
+    // All replicas are tried at once, so that the replicas of a silent region cost one timeout together.
+    let attempts = sources
+        .iter()
+        .map(|source| join_all(source.servers.iter().map(connect)));
+    let answers = join_all(attempts).await;
+
     let mut connections = Vec::with_capacity(sources.len());
     let mut stale = Vec::new();
-    for source in sources {
+    for (source, answers) in sources.iter().zip(answers) {
         let mut best: Option<Primary> = None;
         let mut reasons = Vec::new();
-        for server in &source.servers {
-            match connect(server).await {
+        for (server, answer) in source.servers.iter().zip(answers) {
+            match answer {
                 Ok(Some((client, epoch))) => {
                     let unit = source.unit.clone();
                     let slots = source.slots.clone();
