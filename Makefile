@@ -28,7 +28,10 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
 # A file of pools extends the default platform, and needs Incus. So does a file with an object store, which needs SeaweedFS, or with services.
-up: build ## build and run examples/two-regions.yaml until Ctrl-C; DEMO=0 omits the demonstration, MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets, examples/services.yaml MariaDB and Kafka
+up: build ## build and run examples/two-regions.yaml until Ctrl-C; ARGS=--ha runs etcd with a witness, DEMO=0 omits the demonstration, MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets, examples/services.yaml MariaDB and Kafka
+ifneq ($(filter --ha,$(ARGS)),)
+	@scripts/install-deps etcd
+endif
 ifneq ($(shell grep -ls '^kind: ObjectStore' $(ADD_ON)),)
 	@scripts/install-deps storage
 	@TARGET=$(TARGET) scripts/add-on up $(MANIFEST) $(ARGS)

@@ -157,6 +157,6 @@ spec:
   slots: [8192-16383]
   durability: synchronous
   # version: "17.10"        # a PostgreSQL release; see docs/databases/upgrade.md
-  # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
+  # failure_domain: region  # a commit waits for the other region; the default once the platform has a witness
 
 # To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/applications/routes.md.

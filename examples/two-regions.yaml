@@ -36,6 +36,12 @@ spec:
   network: 127.0.21.0/24
   gateway: { port: 8080, threads: 1, dmz: { port: 8443 } }
 ---
+# The witness at a third location decides which region continues. With `up --ha` it is an etcd member, and otherwise the
+# one control server stands in its place.
+kind: Host
+metadata: { name: xian }
+spec: { dc: xian, address: 127.0.31.1, witness: true }
+---
 # Without a `scope`, applications and units belong to the built-in environment, union/core/production.
 kind: Application
 metadata: { name: bank }
@@ -124,7 +130,7 @@ spec:
       guiyang: [127.0.21.0/24]
 ---
 # A unit is a shard of customers with its own database. With synchronous durability (RPO 0), a commit is acknowledged
-# once a replica in another data center has flushed it. Three replicas keep a unit serving when one is lost.
+# once a replica in the other region has flushed it. A unit keeps serving when a data center or a region is lost.
 kind: Unit
 metadata: { name: unit-1 }
 spec:
@@ -241,12 +247,6 @@ spec: { zone: dmz }
 
 # A unit fails over automatically if that loses no data. With `failover: strict`, the default in production,
 # an operator must allow a second failover within ten minutes, or one to an overloaded host.
-
-# With `up --ha`, a witness at a third location preserves the etcd quorum when either region is lost.
-# ---
-# kind: Host
-# metadata: { name: xian }
-# spec: { dc: xian, address: 127.0.31.1, witness: true }
 
 # A unit's `memory_mib` limits each replica's memory, and PostgreSQL's settings follow from it. A small database uses only
 # a fraction of the limit. See docs/operate/sizing.md.

@@ -3,7 +3,8 @@
 use rand::RngExt;
 
 use crate::event::Event;
-use crate::state::faults::{Fault, isolation, random_duration};
+use crate::state::faults::Fault;
+use crate::state::plan::{isolation, random_duration};
 use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_index};
 use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
@@ -105,7 +106,7 @@ impl World {
         let Some(dc) = home else {
             return fault;
         };
-        if !self.rng.random_bool(0.5) {
+        if self.options.scenario == crate::Scenario::RegionLoss || !self.rng.random_bool(0.5) {
             return fault;
         }
 

@@ -9,7 +9,7 @@ use dujiang_unit::election::{Detached, complete};
 
 use crate::actions::setting_of;
 use crate::postgres::{Content, RecordKind, Setting};
-use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_id, region_id, unit_id};
+use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id};
 use crate::world::World;
 
 /// Acknowledgements that each unit's clients must receive after healing.
@@ -26,6 +26,8 @@ enum Unhealthy {
     NotFollowing { dc: DcId },
     #[error("the replica in {dc} is not in the sync set")]
     NotInSyncSet { dc: DcId },
+    #[error("the replica in {dc} still acknowledges commits of its own region")]
+    ReducedProtection { dc: DcId },
 }
 
 impl World {
@@ -94,27 +96,52 @@ impl World {
         }
     }
 
-    /// Checks that a synchronous unit has every acknowledged commit on disk in two data centers.
+    /// Checks that every acknowledged commit of a synchronous unit is on as many disks as the claims say: in two data
+    /// centers, and in two regions if the claims name no standby in a primary's own region.
     fn check_copies(&mut self, unit: usize) {
-        if self.control.unit(unit).spec.durability != Durability::Synchronous {
+        let record = self.control.unit(unit);
+        let claims = &record.status.claims;
+        let is_regional = record.failure_domain() == FailureDomain::Region;
+        let commits_alone = is_regional && claims.iter().any(|claim| claim.set.required_acks == 0);
+        if record.spec.durability != Durability::Synchronous || commits_alone {
             return;
         }
 
         let Some((index, id)) = self.checker.units[unit].frontier else {
             return;
         };
-
-        let holders = (0..DC_COUNT)
+        let holders: Vec<Dc> = (0..DC_COUNT)
             .filter(|dc| self.db(ReplicaId { dc: *dc, unit }).holds(index, id))
-            .count();
-        if holders < 2 {
-            self.violate("no acknowledged commit depends on one data center", || {
-                format!(
-                    "{}: record {index} (id {id}) is acknowledged and on {holders} disks",
-                    unit_id(unit)
-                )
+            .collect();
+
+        let region = |dc: &DcId| dc_index(dc).map(region_id);
+        let spans_regions = is_regional
+            && record.status.phase == Phase::Serving
+            && claims.iter().all(|claim| {
+                claim
+                    .set
+                    .members
+                    .iter()
+                    .all(|dc| region(dc) != region(&claim.primary))
             });
-        }
+        let rule = if holders.len() < 2 {
+            "no acknowledged commit depends on one data center"
+        } else if spans_regions
+            && holders
+                .iter()
+                .all(|dc| region_id(*dc) == region_id(holders[0]))
+        {
+            "no acknowledged commit depends on one region"
+        } else {
+            return;
+        };
+        self.violate(rule, || {
+            format!(
+                "{}: record {index} (id {id}) is acknowledged and on {} disks",
+                unit_id(unit),
+                holders.len()
+            )
+        });
     }
 
     /// Checks that a detached replica's WAL does not advance beyond its reported position during the election.
@@ -303,16 +330,6 @@ impl World {
                 )
             });
         }
-
-        let is_regional = self.control.unit(at.unit).spec.failure_domain == FailureDomain::Region;
-        let shares_domain =
-            |dc: &Dc| *dc == at.dc || is_regional && region_id(*dc) == region_id(at.dc);
-        if let Some(dc) = waited.list().find(shares_domain) {
-            self.violate(
-                "a standby in the primary's failure domain never acknowledges",
-                || format!("{at} accepts an acknowledgement from {}", dc_id(dc)),
-            );
-        }
     }
 
     /// Checks a promotion that has just completed: each epoch may have only one promotion, and the new primary must
@@ -448,11 +465,14 @@ impl World {
                 return Err(Unhealthy::NotFollowing { dc: dc_id(dc) });
             }
 
-            let shares_region = record.spec.failure_domain == FailureDomain::Region
+            let shares_region = record.failure_domain() == FailureDomain::Region
                 && status.placement[&status.home].region == region_id(dc);
             if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc)
             {
                 return Err(Unhealthy::NotInSyncSet { dc: dc_id(dc) });
+            }
+            if shares_region && set.names(dc) {
+                return Err(Unhealthy::ReducedProtection { dc: dc_id(dc) });
             }
         }
 

@@ -3,7 +3,7 @@
 //!
 //! **A unit can make progress** if the control plane runs, every data center is *healthy* or *down*, at least
 //! two are healthy (including the home of an initializing unit), and their data proves the record's claims.
-//! A unit whose failure domain is the region also needs a healthy data center in each of two regions.
+//! If the unit's failure domain is the region, one whole region is enough, even if its link to the other region is cut.
 //!
 //! *Healthy*: the agent runs and is connected to the control plane, the database and guard are not paused,
 //! the disk responds, WAL flows to and from the other healthy data centers, and slow replay has caught up.
@@ -157,37 +157,49 @@ impl World {
         let healthy: Vec<Dc> = (0..DC_COUNT)
             .filter(|dc| matches!(availability[*dc], Availability::Healthy(_)))
             .collect();
-        let linked = |dc: &Dc| {
+        let pairs = || {
             healthy
                 .iter()
-                .all(|other| self.linked(Channel::Replication, *dc, *other))
+                .flat_map(|one| healthy.iter().map(move |other| (*one, *other)))
+        };
+        let is_linked = |(one, other)| self.linked(Channel::Replication, one, other);
+        let is_regional = self.control.unit(unit).failure_domain() == FailureDomain::Region;
+        let is_whole_region = |dc: &Dc| {
+            (0..DC_COUNT)
+                .all(|other| region_id(other) != region_id(*dc) || healthy.contains(&other))
         };
 
-        if healthy.len() < 2
-            || availability.contains(&Availability::Degraded)
-            || !healthy.iter().all(linked)
-        {
-            return None;
-        }
-
-        let is_regional = self.control.unit(unit).spec.failure_domain == FailureDomain::Region;
-        if is_regional
-            && healthy
-                .iter()
-                .all(|dc| region_id(*dc) == region_id(healthy[0]))
-        {
+        // A standby that needs a new copy cannot get one across the cut.
+        let is_intact = |dc: &Dc| {
+            let db = self.db(ReplicaId { dc: *dc, unit });
+            db.is_primary()
+                || db.process == Process::Standby
+                    && self.replica(ReplicaId { dc: *dc, unit }).busy.is_none()
+        };
+        let is_cut = !pairs().all(is_linked);
+        let survives_cut = is_regional
+            && healthy.iter().all(is_whole_region)
+            && healthy.iter().all(is_intact)
+            && pairs().all(|(one, other)| {
+                is_linked((one, other)) == (region_id(one) == region_id(other))
+            });
+        let is_enough = healthy.len() >= 2 || is_regional && healthy.iter().any(is_whole_region);
+        if !is_enough || availability.contains(&Availability::Degraded) || is_cut && !survives_cut {
             return None;
         }
 
         let status = &self.control.unit(unit).status;
         let homeless = !healthy.iter().any(|dc| dc_id(*dc) == status.home);
-        if status.phase == Phase::Initializing && homeless || !self.proves(unit, &healthy) {
+        if status.phase == Phase::Initializing && (homeless || is_cut || healthy.len() < 2)
+            || !self.proves(unit, &healthy)
+        {
             return None;
         }
 
         Some(Situation {
             control_incarnation: self.processes.incarnation(Proc::Control),
             availability,
+            is_cut,
         })
     }
 

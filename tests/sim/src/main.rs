@@ -130,7 +130,7 @@ fn print_failure(
         );
     }
     if let Some(violation) = &outcome.violation {
-        let name = format!("{scenario:?}").to_lowercase();
+        let name = scenario.name();
         let _ = writeln!(
             out,
             "\nseed {} ({name}) breaks \"{}\": {}",

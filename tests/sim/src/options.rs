@@ -19,7 +19,7 @@ pub enum Scenario {
     Everything,
     /// Like `Crashes`, and the control store is also restored from an earlier backup.
     Restored,
-    /// Like `Everything`, and synchronous units must survive the loss of a region.
+    /// Like `Everything`, and all synchronous units commit in both regions. Elsewhere, half of them do.
     Regions,
     /// Agents, the control plane, machines and disks stall within the limits of the timing profile. No epoch may rise.
     Busy,
@@ -30,11 +30,13 @@ pub enum Scenario {
     Parts,
     /// Like `Everything`, and up to three lasting faults hit gateways, instances and disks.
     Mixed,
+    /// Regions are lost or cut off, in turn or at once. The link between them flaps, and the witness fails.
+    RegionLoss,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Calm,
         Self::Moves,
         Self::Crashes,
@@ -46,7 +48,14 @@ impl Scenario {
         Self::Stalls,
         Self::Parts,
         Self::Mixed,
+        Self::RegionLoss,
     ];
+
+    /// The name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value()
+            .map_or_default(|value| value.get_name().to_owned())
+    }
 
     /// True if the scenario injects crashes or network faults.
     pub fn has_faults(self) -> bool {
@@ -57,7 +66,12 @@ impl Scenario {
     pub fn crashes(self) -> bool {
         matches!(
             self,
-            Self::Crashes | Self::Everything | Self::Restored | Self::Regions | Self::Mixed
+            Self::Crashes
+                | Self::Everything
+                | Self::Restored
+                | Self::Regions
+                | Self::Mixed
+                | Self::RegionLoss
         )
     }
 
@@ -65,7 +79,7 @@ impl Scenario {
     pub fn cuts(self) -> bool {
         matches!(
             self,
-            Self::Partitions | Self::Everything | Self::Regions | Self::Mixed
+            Self::Partitions | Self::Everything | Self::Regions | Self::Mixed | Self::RegionLoss
         )
     }
 

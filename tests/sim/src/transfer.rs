@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use dujiang_api::Kind as _;
 use dujiang_api::unit::ownership::expand;
-use dujiang_api::unit::{Durability, FailoverPolicy, FailureDomain, Phase, Unit, UnitSpec};
+use dujiang_api::unit::{Durability, FailoverPolicy, Phase, Unit, UnitSpec};
 use dujiang_types::{Epoch, Slot, SlotRange, UnitId};
 use dujiang_unit::controller::{exchange, handover};
 use jiff::{SignedDuration, Timestamp};
@@ -138,7 +138,7 @@ impl World {
                 replicas: BTreeSet::new(),
                 slots,
                 durability: Durability::Synchronous,
-                failure_domain: FailureDomain::DataCenter,
+                failure_domain: None,
                 failover: FailoverPolicy::Automatic,
                 port: None,
                 buffers_mb: 0,

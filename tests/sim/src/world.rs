@@ -10,11 +10,11 @@ use crate::postgres::Postgres;
 use crate::process::{Dispatch, Processes};
 use crate::state::client::Clients;
 use crate::state::control::Control;
-use crate::state::faults::Plan;
 use crate::state::gateway::Gateway;
 use crate::state::host::Agent;
 use crate::state::invariants::Checker;
 use crate::state::parts::Parts;
+use crate::state::plan::Plan;
 use crate::topology::{CLIENT_SITE, CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, Site};
 use crate::trace::{MS, Micros, SECOND, Trace};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_types::{AppId, SlotRange};
 
 use dujiang_api::application::Application;
-use dujiang_api::unit::{BUFFERS_MB_DEFAULT, FailoverPolicy, FailureDomain, UnitSpec};
+use dujiang_api::unit::{BUFFERS_MB_DEFAULT, FailoverPolicy, UnitSpec};
 
 /// The spec of an application's first unit, with all slots and a replica in each of the application's data centers.
 /// `None` if the application asks for no database, or has no data center.
@@ -21,7 +21,7 @@ pub fn initial_unit(application: &Application) -> Option<UnitSpec> {
         replicas: spec.data_centers.clone(),
         slots: vec![SlotRange::ALL],
         durability: spec.database_options.initial_durability(),
-        failure_domain: FailureDomain::default(),
+        failure_domain: None,
         failover: FailoverPolicy::default(),
         port: None,
         buffers_mb: BUFFERS_MB_DEFAULT,

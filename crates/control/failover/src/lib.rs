@@ -4,6 +4,7 @@
 
 mod controller;
 mod evidence;
+mod failure_domain;
 mod faults;
 mod keys;
 mod placement;
@@ -37,6 +38,9 @@ pub fn register(extensions: &mut Extensions, evidence_key: EvidenceKey) {
     });
     extensions.controller(Settings::new("replica-placement").concurrency(1), |_| {
         placement::ReplicaPlacement::default()
+    });
+    extensions.controller(Settings::new("failure-domains"), |_| {
+        failure_domain::FailureDomains
     });
     extensions.controller(
         evidence::recorder::SETTINGS,

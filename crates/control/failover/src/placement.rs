@@ -55,6 +55,7 @@ impl AdmissionStep for InitialPlacement {
             &mut stored_scheduler(cluster, &context.reader),
             &mut unit,
         );
+        crate::failure_domain::settle(cluster, &mut unit);
         unit.status.timing = context.reader.settings().timing;
         new.status = json!(unit.status);
         Ok(())

@@ -176,6 +176,8 @@ pub enum Feature {
     MemberBackup,
     /// An earlier server ignores a user's name at the OIDC provider.
     ProviderName,
+    /// An earlier server stops a unit whose other region is lost.
+    RegionalDefault,
     /// An earlier agent cannot decode the command.
     RestorePrecheck,
     /// An earlier version always names the bucket in the path.
@@ -201,6 +203,7 @@ impl Feature {
                 "`disposable` or a backup of an application's members",
             ),
             Self::ProviderName => ([0, 3, 0], "`provider_name`"),
+            Self::RegionalDefault => ([0, 3, 0], "the default `failure_domain: region`"),
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),

@@ -1,7 +1,9 @@
 //! Decides which standbys may acknowledge a unit's commits, and derives the unit's `FullyReplicated` condition from its
 //! claims.
 
-use dujiang_api::unit::{Durability, FailureDomain, Phase, SyncSet, UnitSpec, UnitStatus};
+use std::collections::BTreeSet;
+
+use dujiang_api::unit::{Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::DcId;
 use jiff::Timestamp;
@@ -9,7 +11,46 @@ use jiff::Timestamp;
 /// The condition that reports whether all standbys are in the sync set.
 pub const FULLY_REPLICATED: &str = "FullyReplicated";
 
-/// Whether the replica in `standby` is outside the failure domain of a primary in `home`, and may therefore be in that
+/// Sets the failure domain in effect, and returns whether the unit has changed.
+///
+/// Without a witness, the loss of the main region takes the control plane with it, so a commit that waited for the other
+/// region would cost time and still not keep the unit serving.
+pub fn settle_failure_domain(unit: &mut Unit, has_witness: bool) -> bool {
+    let before = (unit.spec.failure_domain, unit.status.failure_domain);
+    // Version 0.2 has stored its default like a choice.
+    if before == (Some(FailureDomain::DataCenter), None) {
+        unit.spec.failure_domain = None;
+    }
+
+    let placed = unit
+        .spec
+        .replicas
+        .iter()
+        .filter_map(|dc| unit.status.placement.get(dc));
+    let regions: BTreeSet<_> = placed.map(|placement| &placement.region).collect();
+    // A replica between two hosts has no region.
+    let is_unplaced = unit
+        .spec
+        .replicas
+        .iter()
+        .any(|dc| !unit.status.placement.contains_key(dc));
+    let spans_regions = regions.len() > 1 || is_unplaced && before.1 == Some(FailureDomain::Region);
+
+    let default = if has_witness && spans_regions && unit.spec.durability == Durability::Synchronous
+    {
+        FailureDomain::Region
+    } else {
+        FailureDomain::DataCenter
+    };
+    unit.status.failure_domain = unit.spec.failure_domain.or(Some(default));
+    before != (unit.spec.failure_domain, unit.status.failure_domain)
+}
+
+fn is_regional(spec: &UnitSpec, status: &UnitStatus) -> bool {
+    spec.failure_domain.or(status.failure_domain) == Some(FailureDomain::Region)
+}
+
+/// Whether the replica in `standby` is outside the failure domain of a primary in `home`, and therefore belongs in that
 /// primary's sync set. If the failure domain is the region and either region is unknown, the result is false.
 pub(crate) fn may_acknowledge(
     spec: &UnitSpec,
@@ -17,13 +58,21 @@ pub(crate) fn may_acknowledge(
     home: &DcId,
     standby: &DcId,
 ) -> bool {
-    let region = |dc| status.placement.get(dc).map(|placement| &placement.region);
-    match spec.failure_domain {
-        FailureDomain::DataCenter => standby != home,
-        FailureDomain::Region => region(home)
-            .zip(region(standby))
-            .is_some_and(|(own, other)| own != other),
+    if !is_regional(spec, status) {
+        return standby != home;
     }
+
+    let region = |dc| status.placement.get(dc).map(|placement| &placement.region);
+    region(home)
+        .zip(region(standby))
+        .is_some_and(|(own, other)| own != other)
+}
+
+/// Whether a primary in `home` commits without a standby once the other region is lost, because its own region has no
+/// second replica.
+pub(crate) fn may_commit_alone(spec: &UnitSpec, status: &UnitStatus, home: &DcId) -> bool {
+    let mut standbys = spec.replicas.iter().filter(|dc| *dc != home);
+    is_regional(spec, status) && standbys.all(|dc| may_acknowledge(spec, status, home, dc))
 }
 
 /// Determines whether a unit is fully replicated, and gives the reason. Fully replicated means that all eligible
@@ -64,7 +113,9 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
     {
         return (
             ConditionStatus::False,
-            format!("{dc} is in the sync set, but shares the primary's region"),
+            format!(
+                "{dc} is in the sync set, but shares the primary's region; the loss of that region can lose commits"
+            ),
         );
     }
 
@@ -79,9 +130,10 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
         .collect();
 
     if missing.is_empty() && set.required_acks > 0 {
-        let replicas = match spec.failure_domain {
-            FailureDomain::DataCenter => "all other replicas",
-            FailureDomain::Region => "all replicas in other regions",
+        let replicas = if is_regional(spec, status) {
+            "all replicas in other regions"
+        } else {
+            "all other replicas"
         };
         return (
             ConditionStatus::True,
@@ -89,18 +141,20 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
         );
     }
 
-    let effect = effect_of(set, status);
+    let effect = effect_of(set, status, is_regional(spec, status));
     (
         ConditionStatus::False,
         format!("not in the sync set: {}; {effect}", missing.join(", ")),
     )
 }
 
-fn effect_of(set: &SyncSet, status: &UnitStatus) -> &'static str {
+fn effect_of(set: &SyncSet, status: &UnitStatus, is_regional: bool) -> &'static str {
     if set.required_acks == 0 {
         "acknowledged commits have no second copy"
     } else if set.members.len() < usize::from(set.required_acks) {
         "commits are blocked"
+    } else if status.phase == Phase::Serving && is_regional {
+        "commits are still in both regions"
     } else if status.phase == Phase::Serving {
         "the loss of one more data center loses nothing, but stops writes"
     } else {

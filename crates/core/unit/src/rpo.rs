@@ -13,7 +13,7 @@ use dujiang_types::{DcId, Epoch, Lsn};
 use jiff::Timestamp;
 
 use crate::controller::{View, automatic_target, can_prove_no_loss, is_unusable};
-use crate::durability::may_acknowledge;
+use crate::durability::may_commit_alone;
 pub use crate::durability::{FULLY_REPLICATED, durability};
 
 /// Samples retained per primary. The last two minutes are kept in full; older samples are thinned out, so lag
@@ -217,11 +217,11 @@ fn complete_until(view: &View, progress: &LagTracker, dc: &DcId) -> Option<Times
 /// Why a primary in `to` could not commit after the loss of the home: no other reachable replica may be its standby.
 fn missing_standby(view: &View, to: &DcId) -> Option<String> {
     let spec = &view.unit.spec;
-    let has_standby = view
-        .others()
-        .any(|dc| may_acknowledge(spec, &view.unit.status, to, dc) && view.fresh(dc).is_some());
+    let has_standby = view.others().any(|dc| dc != to && view.fresh(dc).is_some());
+    let needs_standby = spec.durability == Durability::Synchronous
+        && !may_commit_alone(spec, &view.unit.status, to);
 
-    (spec.durability == Durability::Synchronous && !has_standby)
+    (needs_standby && !has_standby)
         .then(|| format!("{to} would have no standby that may acknowledge its commits"))
 }
 

@@ -80,6 +80,8 @@ pub struct ControllerState {
     /// The latest times at which the previous leader may have granted leases, if they are known.
     previous_leader: Option<PreviousLeader>,
     observed_ms: u64,
+    /// Since when this controller has received reports without a pause.
+    listening_since_ms: u64,
     pub(crate) phase_since_ms: u64,
     phase_of: Option<(Phase, Epoch)>,
     not_streaming_since_ms: BTreeMap<DcId, u64>,
@@ -103,6 +105,7 @@ impl ControllerState {
             last_grant_ms: now_ms,
             previous_leader: None,
             observed_ms: now_ms,
+            listening_since_ms: now_ms,
             phase_since_ms: now_ms,
             phase_of: None,
             not_streaming_since_ms: BTreeMap::new(),
@@ -140,6 +143,7 @@ impl ControllerState {
         if now_ms.saturating_sub(self.observed_ms) > view.timing.fresh_ms {
             // The controller itself was paused, so missing reports prove nothing. Behave as after a restart.
             self.last_grant_ms = now_ms;
+            self.listening_since_ms = now_ms;
             self.phase_since_ms = now_ms;
             self.not_streaming_since_ms.clear();
             self.fault_since_ms = None;
@@ -234,6 +238,12 @@ impl ControllerState {
             .min(BACKOFF_MAX_MS)
     }
 
+    /// Whether the agent in `dc` has not reported, although this controller has listened for long enough.
+    pub(crate) fn is_silent(&self, view: &View, dc: &DcId) -> bool {
+        view.fresh(dc).is_none()
+            && view.now_ms.saturating_sub(self.listening_since_ms) > view.timing.fresh_ms
+    }
+
     pub(crate) fn lost_for_ms(&self, dc: &DcId, now_ms: u64) -> u64 {
         self.not_streaming_since_ms
             .get(dc)
@@ -280,7 +290,7 @@ impl View<'_> {
             .filter(|dc| **dc != self.unit.status.home)
     }
 
-    /// Whether the standby in `dc` may be in the sync set of the current home.
+    /// Whether the standby in `dc` belongs in the sync set of the current home, unless the other region is lost.
     pub(crate) fn may_acknowledge(&self, dc: &DcId) -> bool {
         may_acknowledge(
             &self.unit.spec,

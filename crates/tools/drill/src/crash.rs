@@ -1,4 +1,4 @@
-//! Scenarios that automatic failover must handle: the loss of a data center and the crash of a primary.
+//! Scenarios that automatic failover must handle: the loss of a data center or a region, and the crash of a primary.
 
 use dujiang_api::datacenter::TimingProfile;
 use dujiang_api::operation::Operation;
@@ -39,24 +39,25 @@ impl Objectives {
     }
 }
 
-pub(crate) async fn dc_loss(
+/// Powers off the data centers `lost`, which are the data center or the region `name`.
+pub(crate) async fn power_loss(
     context: &mut DrillContext<'_>,
     operation: &mut Operation,
     before: &Status,
-    dc: &DcId,
+    name: &str,
+    lost: Vec<DcId>,
 ) -> Result<(), Failure> {
     let objectives = Objectives::of(context.report.timing);
-    context.report.limit_ms = Some(if before.leader == dc.as_str() {
+    context.report.limit_ms = Some(if lost.iter().any(|dc| before.leader == dc.as_str()) {
         objectives.leader_loss
     } else {
         objectives.dc_loss
     });
-    context.fault.dc = Some(dc.clone());
+    context.fault.dcs.clone_from(&lost);
 
-    let injected_at =
-        injector::power_off(context, operation, dc.as_str(), vec![dc.clone()]).await?;
+    let injected_at = injector::power_off(context, operation, name, lost.clone()).await?;
     await_failover(context, operation, before, injected_at, |unit| {
-        before.units[unit].unit.status.home == *dc
+        lost.contains(&before.units[unit].unit.status.home)
     })
     .await
 }

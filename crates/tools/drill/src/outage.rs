@@ -40,7 +40,8 @@ pub struct UnitOutage {
 /// workload's journal.
 #[derive(Debug, Default)]
 pub(crate) struct Fault {
-    pub(crate) dc: Option<DcId>,
+    /// The data centers that have lost power.
+    pub(crate) dcs: Vec<DcId>,
     pub(crate) injected_us: u64,
     /// The time by which the data center's last process had exited, in microseconds on the clock of the workload's
     /// journal. Requests sent there until this time count as in flight.
@@ -110,7 +111,10 @@ impl UnitOutage {
     fn attempt(&mut self, ended: &Ended, fault: &Fault) {
         self.skipped_gateways += u64::try_from(ended.skipped_gateways.len()).unwrap_or_default();
         if ended.outcome.is_failure() {
-            let via_lost_dc = ended.gateway.is_some() && ended.gateway == fault.dc;
+            let via_lost_dc = ended
+                .gateway
+                .as_ref()
+                .is_some_and(|dc| fault.dcs.contains(dc));
             let in_flight = via_lost_dc && ended.sent_us <= fault.dead_us;
             *(if in_flight {
                 &mut self.failed_in_flight
@@ -161,7 +165,7 @@ mod tests {
 
     fn fault() -> Fault {
         Fault {
-            dc: DcId::new("dead").ok(),
+            dcs: DcId::new("dead").into_iter().collect(),
             injected_us: 1_000_000,
             dead_us: 1_050_000,
             healed_us: 9_000_000,

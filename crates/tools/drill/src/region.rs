@@ -1,4 +1,4 @@
-//! The region loss scenario: loses unreplicated commits, recovers by forced promotion and measures the data loss.
+//! The loss of a region on which a unit depends: loses unreplicated commits, recovers by forced promotion and measures the data loss.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -92,9 +92,8 @@ pub(crate) async fn run(
         // Stall only units whose failure domain is a data center. For any other unit, frozen remote replicas would
         // block commits instead of losing them.
         let mut stalled = affected.clone();
-        stalled.retain(|name| {
-            before.units[*name].unit.spec.failure_domain == FailureDomain::DataCenter
-        });
+        stalled
+            .retain(|name| before.units[*name].unit.failure_domain() == FailureDomain::DataCenter);
 
         stall_replication(context, &stalled, &survivors, lag).await?
     } else {

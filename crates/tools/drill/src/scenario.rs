@@ -26,7 +26,7 @@ pub enum Scenario {
     PrimaryCrash(UnitId),
     /// Makes the given number of planned moves of the unit, each to the next data center that has one of its replicas.
     Moves(UnitId, u32),
-    /// Stalls replication out of a region, then powers the region off. Acknowledged writes are lost.
+    /// Powers a region off. If a unit depends on the region, first stalls replication, so that acknowledged writes are lost.
     RegionLoss {
         /// The region whose data centers all fail.
         region: RegionId,

@@ -127,6 +127,7 @@ pub(crate) async fn execute(
         evidence_client: client,
         started_at,
         verified: false,
+        is_lossy: false,
     };
     let steps = Box::pin(drive(STEPS, &mut driver, &mut operation));
     let result = if let Some(recorder) = &recorder {
@@ -153,6 +154,8 @@ struct DrillDriver<'a> {
     evidence_client: Option<&'a Client>,
     started_at: Timestamp,
     verified: bool,
+    /// Whether the drill loses a region on which a unit depends, and with that region acknowledged writes.
+    is_lossy: bool,
 }
 
 impl Driver for DrillDriver<'_> {
@@ -242,10 +245,14 @@ impl DrillDriver<'_> {
         let healthy = context
             .wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status))
             .await;
-        healthy.map_err(|error| {
+        let healthy = healthy.map_err(|error| {
             Failure::because("the platform is not ready for a drill", &error)
                 .hint("see `dujiang status`")
         })?;
+        if let Scenario::RegionLoss { region, .. } = self.scenario {
+            let mut units = healthy.units.values();
+            self.is_lossy = units.any(|view| view.unit.depends_on_region(region.as_str()));
+        }
         (context.progress)("starting the workload");
         context.workload = Some(Hook::start(
             environment,
@@ -260,7 +267,7 @@ impl DrillDriver<'_> {
             rate: load.rate,
             keys: load.keys,
             seed: load.seed,
-            lossy: matches!(self.scenario, Scenario::RegionLoss { .. }),
+            lossy: self.is_lossy,
         };
         context
             .notify_workload(WorkloadRequest::Start(Box::new(spec)))
@@ -291,7 +298,13 @@ impl DrillDriver<'_> {
             .ok_or_else(cancelled_early)??;
 
         match self.scenario {
-            Scenario::DcLoss(dc) => crash::dc_loss(context, operation, &before, dc).await,
+            Scenario::DcLoss(dc) => {
+                crash::power_loss(context, operation, &before, dc.as_str(), vec![dc.clone()]).await
+            }
+            Scenario::RegionLoss { region, .. } if !self.is_lossy => {
+                let (lost, _) = region::partition(&context.client, region).await?;
+                crash::power_loss(context, operation, &before, region.as_str(), lost).await
+            }
             Scenario::PrimaryCrash(unit) => {
                 crash::primary_crash(context, operation, &before, unit).await
             }
@@ -369,12 +382,12 @@ impl DrillDriver<'_> {
         }
 
         match self.scenario {
-            Scenario::DcLoss(_) | Scenario::PrimaryCrash(_) => crash::measure(context).await?,
             Scenario::Moves(unit, _) => moves::measure(context, unit)?,
-            Scenario::RegionLoss { .. } => region::count_writes(context)?,
+            _ if self.is_lossy => region::count_writes(context)?,
+            _ => crash::measure(context).await?,
         }
 
-        let is_lossy = matches!(self.scenario, Scenario::RegionLoss { .. });
+        let is_lossy = self.is_lossy;
         let checked = checker::with_retries(checker::RETRY_DELAY, async || {
             // The loss decoder reads the databases too, and can lose its connection like the checker.
             let mut lost = BTreeSet::new();

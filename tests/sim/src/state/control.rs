@@ -71,8 +71,9 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
     let slots: SlotRange = format!("{unit}-{unit}")
         .parse()
         .unwrap_or_else(|_| unreachable!("a slot number"));
-    let is_regional =
-        options.scenario == Scenario::Regions && durability == Durability::Synchronous;
+    let is_regional = durability == Durability::Synchronous
+        && (matches!(options.scenario, Scenario::Regions | Scenario::RegionLoss)
+            || rng.random_bool(0.5));
     let is_strict = options.scenario == Scenario::Stalls && rng.random_bool(0.5);
 
     let spec = UnitSpec {
@@ -81,11 +82,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         replicas: (0..DC_COUNT).map(dc_id).collect(),
         slots: vec![slots],
         durability,
-        failure_domain: if is_regional {
-            FailureDomain::Region
-        } else {
-            FailureDomain::DataCenter
-        },
+        failure_domain: is_regional.then_some(FailureDomain::Region),
         port: None,
         failover: if is_strict {
             FailoverPolicy::Strict

@@ -43,6 +43,8 @@ pub(crate) enum Availability {
 pub(crate) struct Situation {
     pub(crate) control_incarnation: u64,
     pub(crate) availability: [Availability; DC_COUNT],
+    /// Whether the link between the regions is cut.
+    pub(crate) is_cut: bool,
 }
 
 /// The liveness timers. For each unit that could serve but does not, a timer records since when.

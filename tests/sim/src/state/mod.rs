@@ -8,3 +8,5 @@ pub mod host;
 pub mod invariants;
 pub mod liveness;
 pub mod parts;
+pub mod plan;
+mod region_faults;

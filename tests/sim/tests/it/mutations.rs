@@ -10,7 +10,7 @@ fn assert_detected(bug: InjectedBug, scenario: Scenario, rules: &[&str]) -> u64 
     let failed = failed.unwrap_or_else(|| panic!("{bug:?} went unnoticed in {SEEDS_MAX} seeds"));
     let violation = failed.violation.expect("a failure has a violation");
     assert!(
-        rules.contains(&violation.rule),
+        rules.iter().any(|rule| violation.rule.starts_with(rule)),
         "found by another rule, {}: {}",
         violation.rule,
         violation.detail
@@ -35,7 +35,8 @@ fn assert_detected_during_outage(bug: InjectedBug, scenario: Scenario) {
 
 const SINGLE_PRIMARY: &[&str] = &["one database serves", "an election waits for the lease"];
 const CLAIMS: &str = "the record claims no more than PostgreSQL does";
-const COPIES: &str = "no acknowledged commit depends on one data center";
+/// Matches the rule for a data center and the rule for a region.
+const COPIES: &str = "no acknowledged commit depends on one";
 const LOSS: &str = "no acknowledged commit is lost";
 const PROOF: &str = "what claims prove is complete";
 const SPLIT: &str = "no split brain";

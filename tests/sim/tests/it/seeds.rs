@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dujiang_sim::{Options, Scenario, run, run_many};
 
 /// How many seeds each scenario runs.
-const COUNTS: [(Scenario, u64); 11] = [
+const COUNTS: [(Scenario, u64); 12] = [
     (Scenario::Calm, 200),
     (Scenario::Moves, 300),
     (Scenario::Crashes, 600),
@@ -18,6 +18,7 @@ const COUNTS: [(Scenario, u64); 11] = [
     (Scenario::Stalls, 500),
     (Scenario::Parts, 300),
     (Scenario::Mixed, 300),
+    (Scenario::RegionLoss, 400),
 ];
 /// The minimum number of distinct seeds over all scenarios.
 const DISTINCT_MIN: u64 = 2_000;
@@ -49,7 +50,7 @@ fn check_first(scenario: Scenario, count: u64) {
         acknowledged.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
         absences.fetch_add(outcome.long_absence.into(), Ordering::Relaxed);
     });
-    let name = format!("{scenario:?}").to_lowercase();
+    let name = scenario.name();
 
     if let Some(failed) = failed {
         let detail = failed.violation.map_or_else(String::new, |violation| {
@@ -145,6 +146,17 @@ fn busy() {
 #[ignore = "extended: many simulator seeds"]
 fn stalls() {
     check_first(Scenario::Stalls, 100);
+}
+
+#[test]
+fn either_region_can_be_lost() {
+    check_first(Scenario::RegionLoss, 20);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_region_loss() {
+    check_scenario(Scenario::RegionLoss);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
 use dujiang_api::protocol::report::ReplicaState;
 use dujiang_api::storage::cache::DurableCacheSpec;
-use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
+use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_assignment::placement::PlacementError::MemberHasVolume;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -256,19 +256,15 @@ fn has_member_on(application: &Application, host: &HostId) -> bool {
 
 /// Checks that the unit can acknowledge commits while its replica in `dc` is copied to another host.
 fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), Obstacle> {
-    let others: Vec<_> = unit
+    let others = unit
         .status
         .placement
-        .iter()
-        .filter(|(other, _)| *other != dc)
-        .map(|(_, placement)| placement)
-        .collect();
-    let suffices = match (unit.spec.durability, unit.spec.failure_domain) {
-        (Durability::Asynchronous, _) => !others.is_empty(),
-        (Durability::Synchronous, FailureDomain::DataCenter) => others.len() > 1,
-        (Durability::Synchronous, FailureDomain::Region) => {
-            others.iter().any(|other| other.region != others[0].region)
-        }
+        .keys()
+        .filter(|other| *other != dc)
+        .count();
+    let suffices = match unit.spec.durability {
+        Durability::Asynchronous => others > 0,
+        Durability::Synchronous => others > 1,
     };
 
     if suffices || unit.status.phase == Phase::Initializing {

@@ -100,17 +100,21 @@ impl Workflow for DrillWorkflow {
 
 /// Checks that a drill may power off a whole region.
 ///
-/// Such a drill loses acknowledged writes, so it is refused in production and needs an attending operator with a
-/// certificate. The recovery needs the control plane, so etcd must keep its quorum without the region.
+/// If a unit depends on the region, the drill loses acknowledged writes. It is then refused in production, and needs an
+/// attending operator with a certificate. In any case, etcd must keep its quorum without the region.
 fn check_region_loss(ctx: &Context, caller: &Caller, params: &Drill) -> ApiResult<()> {
     let cache = ctx.cluster.unguarded_snapshot();
     let region = &params.object;
-    if cache.settings().production {
+    let is_lossy = cache
+        .units
+        .values()
+        .any(|unit| unit.depends_on_region(region));
+    if is_lossy && cache.settings().production {
         return Err(rejected(
             "this drill loses acknowledged writes, and the platform is in production; `dujiang drill dc-loss` loses none",
         ));
     }
-    if !params.attended || !caller.has_certificate() {
+    if is_lossy && !(params.attended && caller.has_certificate()) {
         return Err(rejected(
             "this drill loses acknowledged writes; run `dujiang drill region-loss` with an operator certificate",
         ));

@@ -74,6 +74,7 @@ impl Kind for UnitSpec {
             home: self.home.clone(),
             phase: Phase::Initializing,
             timing: TimingProfile::default(),
+            failure_domain: self.failure_domain.or(Some(FailureDomain::DataCenter)),
             claims: vec![Claim {
                 epoch: Epoch(1),
                 primary: self.home.clone(),
@@ -242,7 +243,7 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
         );
     }
 
-    if spec.failure_domain == FailureDomain::Region {
+    if spec.failure_domain == Some(FailureDomain::Region) {
         let region = |dc: &DcId| {
             others
                 .get::<DataCenterSpec>(dc.as_str())

@@ -21,7 +21,7 @@ pub enum DrillTarget {
     /// A unit, which is moved or whose primary is killed.
     #[serde(rename = "units")]
     Unit,
-    /// A region, which is powered off. That can lose acknowledged writes.
+    /// A region, which is powered off. That can lose acknowledged writes of a unit whose failure domain is a data center.
     #[serde(rename = "regions")]
     Region,
 }

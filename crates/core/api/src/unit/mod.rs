@@ -55,14 +55,13 @@ pub const VERSIONS_MATCH: &str = "VersionsMatch";
 pub const DATA_INTACT: &str = "DataIntact";
 
 /// The largest outage that a synchronous unit survives without losing an acknowledged commit.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FailureDomain {
     /// A standby in any other data center acknowledges commits.
-    #[default]
     DataCenter,
-    /// Only a standby in another region acknowledges commits. Commits wait for the round trip to that region, and block
-    /// without such a standby.
+    /// A standby in another region acknowledges commits, which therefore wait for the round trip to that region. While
+    /// the other region is lost, commits continue within the home's region.
     Region,
 }
 
@@ -95,9 +94,9 @@ pub struct UnitSpec {
     /// Whether a commit waits for a standby before it is acknowledged (`synchronous`), or not (`asynchronous`).
     pub durability: Durability,
     /// The largest outage, of one data center or of a whole region, that the unit must survive without losing an
-    /// acknowledged commit.
-    #[serde(default)]
-    pub failure_domain: FailureDomain,
+    /// acknowledged commit. Default: `region` if the platform has a witness and the unit has replicas in both regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_domain: Option<FailureDomain>,
     /// Whether the unit fails over whenever that is safe (`automatic`), or only with enough capacity and no recent
     /// failover (`strict`).
     #[serde(default)]
@@ -168,6 +167,19 @@ impl Unit {
             .version
             .as_deref()
             .or(self.spec.version.as_deref())
+    }
+
+    /// The failure domain in effect.
+    pub fn failure_domain(&self) -> FailureDomain {
+        let chosen = self.spec.failure_domain.or(self.status.failure_domain);
+        chosen.unwrap_or(FailureDomain::DataCenter)
+    }
+
+    /// Whether the loss of `region` could lose acknowledged commits of this unit, or stop the unit until operators act.
+    pub fn depends_on_region(&self, region: &str) -> bool {
+        let mut placements = self.status.placement.values();
+        self.failure_domain() != FailureDomain::Region
+            && placements.any(|placement| placement.region.as_str() == region)
     }
 
     /// Whether the unit's primary is on `host`, and the unit has another replica to which the primary could move.
@@ -405,6 +417,9 @@ pub struct UnitStatus {
     /// becomes longer, and at the next promotion if the lease becomes shorter.
     #[serde(default)]
     pub timing: TimingProfile,
+    /// The failure domain in effect: that of the spec, or else the default. Absent in a record of version 0.1 or 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_domain: Option<FailureDomain>,
     /// Claims about acknowledged commits, oldest first. The primary enforces the last one.
     pub claims: Vec<Claim>,
     /// The location of each replica, by data center. A replica without one is waiting for a host.

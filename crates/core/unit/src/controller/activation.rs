@@ -94,6 +94,7 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         epoch,
         home: dc.clone(),
         timing: unit.status.timing,
+        failure_domain: unit.status.failure_domain,
         placement: unit.status.placement.clone(),
         version: unit.status.version.clone(),
         closed: unit.status.closed.clone(),

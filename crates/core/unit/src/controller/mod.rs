@@ -27,6 +27,7 @@ mod operation_name;
 mod promotion;
 mod readiness;
 mod recovery;
+mod regions;
 mod relocation;
 mod restored;
 pub mod sender_epochs;
@@ -38,6 +39,7 @@ mod verdict;
 
 use dujiang_api::unit::{Phase, UnitStatus};
 
+pub use crate::durability::settle_failure_domain;
 pub use crate::view::{ControllerState, Observation, View};
 pub use activation::{ActivationError, activate, check_activation};
 pub use change::{Change, Decision, Effect};

@@ -85,7 +85,8 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
 /// Decides the next step of a move to `to` while the unit is in the phase `Sealing`.
 ///
 /// * The target is promoted once it has replayed past the primary's shutdown checkpoint.
-/// * An election starts if the primary did not shut down cleanly, or if the seal or the replay takes too long.
+/// * An election starts if the primary did not shut down cleanly, if the target has missed the last record, or if the
+///   seal or the replay takes too long.
 /// * The move is aborted if the home declined the seal because of an open transaction. If that home cannot serve
 ///   anyway, an election starts instead.
 pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
@@ -149,7 +150,18 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
         return promote(view, to, reason, Proof::Complete, rules);
     }
 
-    if overdue {
+    // A stopped primary sends nothing more. The delay lets the target report what was still in transit.
+    let is_stranded = memory.lost_for_ms(to, view.now_ms) > 2 * view.timing.renew_ms
+        && target.is_some_and(|report| {
+            matches!(
+                report.state,
+                ReplicaState::Following {
+                    streaming: false,
+                    ..
+                }
+            ) && report.position.is_some_and(|position| position <= sealed)
+        });
+    if overdue || is_stranded {
         return fail_over(
             view,
             format!("{to} did not receive the last record of {home} (at {sealed}) in time"),

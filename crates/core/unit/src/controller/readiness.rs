@@ -63,7 +63,7 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
         return Some(format!("the replica in {to} is moving to another host"));
     }
 
-    // A standby in the primary's region is never in a regional sync set. The seal proves that it is complete.
+    // A standby in the primary's region is normally not in a regional sync set. The seal proves that it is complete.
     if !in_set && view.may_acknowledge(to) {
         return Some(format!("the replica in {to} is not in the sync set"));
     }

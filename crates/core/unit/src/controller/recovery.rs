@@ -16,6 +16,7 @@ use dujiang_types::{DcId, HostId};
 use super::failover::check_force_promote;
 use super::health::is_unusable;
 use super::suspension::check_suspend_sync;
+use crate::durability::may_commit_alone;
 use crate::view::View;
 
 /// The next step in the recovery of one unit, after operators have declared some hosts lost.
@@ -67,8 +68,13 @@ pub fn next_recovery(view: &View, lost: &BTreeSet<HostId>) -> Recovery {
     if survivors.iter().any(|dc| view.fresh(dc).is_none()) {
         return Recovery::Wait;
     }
-    if !survivors.iter().any(|dc| view.may_acknowledge(dc)) && check_suspend_sync(view).is_ok() {
-        return Recovery::SuspendSync;
+    if survivors == [&status.home] && check_suspend_sync(view).is_ok() {
+        let is_automatic = may_commit_alone(&view.unit.spec, status, &status.home);
+        return if is_automatic {
+            Recovery::Wait
+        } else {
+            Recovery::SuspendSync
+        };
     }
 
     choose_promotion(view, &survivors)

@@ -60,6 +60,7 @@ pub fn mark_stale(
         phase: Phase::Electing,
         // A lease may have been granted under any profile since the record was written.
         timing: TimingProfile::MAX,
+        failure_domain: status.failure_domain,
         claims: vec![any_replica_claim(spec, recorded_epoch, status.home.clone())],
         placement: status.placement.clone(),
         unproven_epoch: status.unproven_epoch,

@@ -13,7 +13,7 @@ use crate::safety::{Rule, RuleViolation, reject};
 use crate::view::{View, streaming_of};
 
 /// Checks that operators may let a unit's primary acknowledge commits without a standby. This is allowed only if the
-/// unit replicates synchronously, its primary reports, and no eligible standby is streaming. The text in `Ok` explains
+/// unit replicates synchronously, its primary reports, and no standby is streaming. The text in `Ok` explains
 /// why commits are blocked.
 pub fn check_suspend_sync(view: &View) -> Result<String, RuleViolation> {
     let status = &view.unit.status;
@@ -45,10 +45,7 @@ pub fn check_suspend_sync(view: &View) -> Result<String, RuleViolation> {
         );
     }
 
-    if let Some(other) = streaming_of(standbys)
-        .iter()
-        .find(|dc| view.may_acknowledge(dc))
-    {
+    if let Some(other) = streaming_of(standbys).first() {
         return rejected(
             Rule::NothingLost,
             format!("{other} streams from {home}, so commits are not blocked"),
@@ -60,23 +57,25 @@ pub fn check_suspend_sync(view: &View) -> Result<String, RuleViolation> {
     ))
 }
 
-/// Returns the unit's status with synchronous replication suspended: a claim that requires no acknowledgements is
-/// added. The claim is stored before PostgreSQL is reconfigured.
+/// Returns the unit's status with synchronous replication suspended by operators.
 pub fn suspend_sync(unit: &Unit) -> UnitStatus {
-    let mut status = unit.status.clone();
-    let set = SyncSet {
-        members: [].into(),
-        required_acks: 0,
-    };
+    let home = &unit.status.home;
+    UnitStatus {
+        reason: format!("operators suspended synchronous replication in {home}"),
+        ..without_standby(&unit.status)
+    }
+}
+
+/// Adds a claim that requires no acknowledgements. The claim is stored before PostgreSQL is reconfigured.
+pub(super) fn without_standby(status: &UnitStatus) -> UnitStatus {
+    let mut status = status.clone();
     status.claims.push(Claim {
         epoch: status.epoch,
         primary: status.home.clone(),
-        set,
+        set: SyncSet {
+            members: [].into(),
+            required_acks: 0,
+        },
     });
-    status.reason = format!(
-        "operators suspended synchronous replication in {}",
-        status.home
-    );
-
     status
 }

@@ -19,6 +19,8 @@ use dujiang_types::DcId;
 
 use super::change::{Decision, change_within_phase};
 use super::promotion::required_acks;
+use super::regions;
+use super::suspension::without_standby;
 use crate::view::{ControllerState, View, streaming_of};
 
 /// Decides the next change of the sync set, if any. Standbys that have caught up join the set. Members leave if they
@@ -50,16 +52,25 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
         return None;
     }
 
-    let mut members = current.members.clone();
-    let joining = standbys.iter().filter(|(dc, standby)| {
+    if current.required_acks > 0 && regions::commits_alone(view, memory) {
+        let reason = format!("the other region is lost, so {} commits alone", status.home);
+        return Some(change_within_phase(without_standby(status), reason));
+    }
+
+    let is_ready = |dc: &DcId| {
         // The primary's report may predate the release of a replica's host.
-        let is_placed = view.unit.spec.replicas.contains(*dc) && status.placement.contains_key(*dc);
-        is_placed && standby.streaming && standby.lag_bytes <= view.timing.join_lag_bytes_max
-    });
+        let is_placed = view.unit.spec.replicas.contains(dc) && status.placement.contains_key(dc);
+        let lag_bytes = standbys.get(dc).map(|standby| standby.lag_bytes);
+        is_placed && streaming.contains(dc) && lag_bytes <= Some(view.timing.join_lag_bytes_max)
+    };
+    let falls_back = regions::falls_back(view, memory, &current, is_ready);
+    let is_wanted = |dc: &DcId| view.may_acknowledge(dc) != falls_back;
+
+    let mut members = current.members.clone();
     members.extend(
-        joining
-            .map(|(dc, _)| dc)
-            .filter(|dc| view.may_acknowledge(dc))
+        streaming
+            .iter()
+            .filter(|dc| is_ready(dc) && is_wanted(dc))
             .cloned(),
     );
 
@@ -68,7 +79,7 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     if own == 1 && confirmable(&members) {
         members.retain(|dc| memory.lost_for_ms(dc, view.now_ms) <= view.timing.member_lost_ms);
         let mut staying = members.clone();
-        staying.retain(|dc| view.may_acknowledge(dc) && !view.is_evicting(dc));
+        staying.retain(|dc| is_wanted(dc) && !view.is_evicting(dc));
         if streaming.intersection(&staying).count() >= usize::from(need) {
             members = staying;
         }

@@ -23,6 +23,7 @@ use dujiang_types::DcId;
 use super::failover::proven_candidate;
 use super::mismatch;
 use super::readiness::move_rejection;
+use crate::durability::may_commit_alone;
 use crate::path::{HostPath, PartState};
 use crate::safety::{
     DISK_FULL_BYTES, Rule, RuleViolation, may_relocate, reject, required_disk_bytes,
@@ -427,11 +428,16 @@ fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
     Some(finding.then(NextStep::runbook("DurabilityDegraded")))
 }
 
-/// Whether a standby that may acknowledge commits can be expected to stream without help: its agent reports, and either
-/// repairs it or has no complaint.
+/// Whether commits can be expected to resume without help: the primary is about to commit alone, or a standby's agent
+/// reports, and either repairs the standby or has no complaint.
 fn may_standby_recover(view: &View) -> bool {
-    let eligible = view.others().filter(|dc| view.may_acknowledge(dc));
-    eligible.filter_map(|dc| view.fresh(dc)).any(|report| {
+    let unit = view.unit;
+    let mut reports = view.others().filter_map(|dc| view.fresh(dc)).peekable();
+    if reports.peek().is_none() {
+        return may_commit_alone(&unit.spec, &unit.status, &unit.status.home);
+    }
+
+    reports.any(|report| {
         let health = &report.health;
         health.repair.is_some() || report.error.is_none() && health.remedy.is_none()
     })

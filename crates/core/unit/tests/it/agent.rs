@@ -7,8 +7,8 @@ use dujiang_api::postgres::health::ReplicaHealth;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::protocol::report::{DataState, ReplicaState};
 use dujiang_api::unit::{
-    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit,
-    UnitSpec, UnitStatus,
+    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, Phase, SyncSet, Unit, UnitSpec,
+    UnitStatus,
 };
 use dujiang_types::{AppId, DcId, Epoch, Lsn, Position, Revision, UnitId};
 use dujiang_unit::Timing;
@@ -44,7 +44,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         replicas: ["a", "b", "c"].iter().map(|name| dc(name)).collect(),
         slots: Vec::new(),
         durability: Durability::Synchronous,
-        failure_domain: FailureDomain::DataCenter,
+        failure_domain: None,
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,

@@ -14,9 +14,18 @@ const CONTROL: &str = "control: { listen: 127.0.1.1:7000 }";
 const TIMING: &str = "timing: patient";
 const REPLICAS: &str = "replicas: [chengdu-1, chengdu-2, guiyang-1]";
 
-/// The example manifest, with a command that exists on every host.
+const WITNESS: &str = "kind: Host
+metadata: { name: xian }
+spec: { dc: xian, address: 127.0.31.1, witness: true }
+---
+";
+
+/// The example manifest without its witness, and with a command that exists on every host.
 pub(crate) fn example() -> String {
-    include_str!("../../../../../examples/two-regions.yaml")
+    let source = include_str!("../../../../../examples/two-regions.yaml");
+    assert!(source.contains(WITNESS));
+    source
+        .replace(WITNESS, "")
         .replace("command: dujiang-bank", "command: sh")
 }
 

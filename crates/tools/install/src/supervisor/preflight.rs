@@ -14,8 +14,7 @@ use crate::manifest::{ControlPlane, MEMBERS_MIN, Manifest};
 use crate::processes;
 
 /// Checks that the manifest fits the existing control store: a platform cannot switch from redb to etcd, and must keep
-/// all its `installed` etcd members. Also checks that etcd has enough members, and that a witness is used only with
-/// etcd.
+/// all its `installed` etcd members. Also checks that etcd has enough members.
 pub(super) fn check_store(
     manifest: &Manifest,
     installed: &[HostConfig],
@@ -25,12 +24,7 @@ pub(super) fn check_store(
     members.retain(|_, host| host.is_store_member());
 
     if manifest.control != ControlPlane::Replicated {
-        let Some(witness) = manifest.declared_hosts.keys().next() else {
-            return Ok(());
-        };
-        return Err(
-            Failure::usage(format!("the witness {witness} requires etcd")).hint("start with --ha"),
-        );
+        return Ok(());
     }
 
     let path = data.path().display();

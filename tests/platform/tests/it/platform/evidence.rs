@@ -209,6 +209,10 @@ async fn production_drill_requires_approval() {
     cluster
         .edit_settings(serde_json::json!({"production": true}))
         .unwrap();
+    let low_latency = serde_json::json!({"failure_domain": "datacenter"});
+    cluster
+        .edit_manifest("Unit", "unit-1", low_latency)
+        .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     // Everything below relies on the cached keys.

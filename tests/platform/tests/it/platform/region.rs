@@ -46,6 +46,17 @@ async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {
     file
 }
 
+/// Lets the standby in a primary's own region acknowledge commits, so that the loss of that region loses commits.
+fn with_low_latency(cluster: Cluster) -> Cluster {
+    for number in 1..=3 {
+        let patch = serde_json::json!({"failure_domain": "datacenter"});
+        cluster
+            .edit_manifest("Unit", &format!("unit-{number}"), patch)
+            .unwrap();
+    }
+    cluster
+}
+
 /// Runs the drill on the region with two of the three data centers.
 async fn lose_chengdu(cluster: &Cluster, seed: u64) -> dujiang_drill::Report {
     drill(
@@ -108,7 +119,9 @@ async fn verify_command(cluster: &Cluster, args: &[&str]) -> std::process::Outpu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn forced_promotion_reports_losses() {
-    let cluster = fast_cluster().await;
+    let cluster = with_low_latency(Cluster::prepare().unwrap().with_fast_failover().unwrap());
+    cluster.up().await.unwrap();
+    cluster.wait_healthy().await.unwrap();
     cancel_before_loss(&cluster, 50).await;
 
     let report = lose_chengdu(&cluster, 51).await;
@@ -441,8 +454,7 @@ async fn fail_back(cluster: &Cluster, operators: &Operators<'_>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn recovers_and_drills_region_loss_from_a_laptop() {
-    let cluster = Cluster::prepare_with_witness()
-        .unwrap()
+    let cluster = with_low_latency(Cluster::prepare_with_witness().unwrap())
         .up_ha()
         .await
         .unwrap();
@@ -471,7 +483,29 @@ async fn recovers_and_drills_region_loss_from_a_laptop() {
     operators.follow("operate/region-loss", "Rehearse").await;
 }
 
-/// A witness preserves etcd's quorum whichever region is lost. The failover rules are unchanged.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn either_region_is_lost_without_a_loss_or_an_operator() {
+    let cluster = fast_cluster().await;
+    for (region, seed) in [("guiyang", 55), ("chengdu", 56)] {
+        let scenario = Scenario::RegionLoss {
+            region: region.parse().unwrap(),
+            lag: Duration::ZERO,
+            approver: None,
+        };
+        assert_lossless(&drill(&cluster, scenario, seed, Duration::from_secs(8)).await);
+    }
+}
+
+fn assert_lossless(report: &dujiang_drill::Report) {
+    assert!(
+        report.serving_after_s.is_some() && report.approved_operations.is_empty(),
+        "{report:#?}"
+    );
+    assert_eq!(report.verification.writes.lost, 0);
+}
+
+/// A witness preserves etcd's quorum whichever region is lost, and the units continue by themselves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn witness_preserves_quorum() {
@@ -496,23 +530,12 @@ async fn witness_preserves_quorum() {
     let output = cluster.dujiang(&["status"]).await.unwrap();
     assert!(output.contains("etcd members voting: 3 of 3"), "{output}");
 
-    // The surviving control server executes the forced promotions.
     let report = lose_chengdu(&cluster, 53).await;
-    assert_eq!(
-        (report.losses.len(), report.approved_operations.len()),
-        (2, 5),
-        "{report:#?}"
-    );
+    assert_lossless(&report);
     assert!(
         measured(&report, "interest paid") > 0,
         "{:?}",
         report.verification
-    );
-    assert!(report.writes_without_region > Some(0));
-    assert!(
-        report.losses.values().all(|loss| loss.acknowledged > 0),
-        "{:?}",
-        report.losses
     );
 
     // Lose the other region, now home to every unit. The survivors have all commits, so failover is

@@ -39,7 +39,6 @@ fn a_lost_region_names_the_recovery() {
 fn a_promotion_without_a_standby_does_not_advise_waiting() {
     let phase = Phase::Promoting { from: dc("a") };
     let mut harness = Harness::new(unit(2, "c", phase, vec![claim(2, "c", &[])]));
-    harness.unit.spec.failure_domain = FailureDomain::Region;
     harness.receive("c", primary(2, &set(&[], 1), &[]));
 
     assert_eq!(

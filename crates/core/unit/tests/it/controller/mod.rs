@@ -4,6 +4,7 @@ mod dependencies;
 mod diagnosis;
 mod durability;
 mod elections;
+mod failure_domains;
 mod flapping;
 mod forced;
 mod health;
@@ -74,7 +75,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         replicas: ["a", "b", "c"].iter().map(|name| dc(name)).collect(),
         slots: vec!["0-16383".parse().unwrap()],
         durability: Durability::Synchronous,
-        failure_domain: FailureDomain::DataCenter,
+        failure_domain: None,
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,

@@ -42,6 +42,23 @@ fn move_runs_all_phases() {
 }
 
 #[test]
+fn election_begins_soon_if_the_target_has_missed_the_last_record() {
+    let sealing = Phase::Sealing { to: dc("b") };
+    let mut harness = Harness::new(unit(1, "a", sealing, vec![claim(1, "a", &["b", "c"])]));
+    harness.receive("a", stopped(1, Some(at(2, 95))));
+    let state = ReplicaState::Following {
+        from: dc("a"),
+        epoch: Epoch(1),
+        streaming: false,
+    };
+    harness.receive("b", report(state, None, Some(at(2, 95))));
+    harness.assert_waits("yet to replay");
+
+    harness.advance(3 * harness.timing.renew_ms, &[]);
+    harness.assert_enters(&Phase::Electing);
+}
+
+#[test]
 fn move_waits_for_promise() {
     let mut harness = Harness::serving();
     harness.request_move("b");

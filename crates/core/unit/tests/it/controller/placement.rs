@@ -5,7 +5,7 @@ use super::*;
 /// A serving unit with a and b in one region and c in another.
 fn placed(failure_domain: FailureDomain) -> Harness {
     let mut harness = Harness::serving();
-    harness.unit.spec.failure_domain = failure_domain;
+    harness.unit.spec.failure_domain = Some(failure_domain);
     harness
 }
 
@@ -32,11 +32,6 @@ fn standby_in_the_home_region_leaves_a_regional_sync_set() {
         harness.assert_enters(&Phase::Serving).status.claims,
         [claim(1, "a", &["c"])]
     );
-
-    // Without the other region, commits block although b is streaming.
-    harness.receive("a", primary(1, &set(&["c"], 1), &["b"]));
-    harness.advance(2 * harness.timing.member_lost_ms, &[]);
-    harness.assert_waits("serving");
 }
 
 #[test]

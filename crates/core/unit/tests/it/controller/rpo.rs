@@ -112,15 +112,13 @@ fn failover_that_leaves_no_standby_is_not_promised_to_serve() {
     };
     assert_eq!(obstacle(&Harness::serving()), None);
 
-    // The home is alone in its region, and commits need a standby in another region.
-    let claims = vec![claim(1, "c", &["a", "b"])];
-    let mut harness = Harness::new(unit(1, "c", Phase::Serving, claims));
-    harness.unit.spec.failure_domain = FailureDomain::Region;
-    harness.receive("c", primary(1, &set(&["a", "b"], 1), &["a", "b"]));
-    for standby in ["a", "b"] {
-        harness.receive(standby, following("c", 1, at(2, 90)));
-    }
+    // The next home would be alone in its region.
+    let mut harness = Harness::new(unit(1, "a", Phase::Serving, vec![claim(1, "a", &["c"])]));
+    harness.receive("a", primary(1, &set(&["c"], 1), &["c"]));
+    harness.receive("c", following("a", 1, at(2, 90)));
     assert!(obstacle(&harness).is_some_and(|why| why.contains("no standby")));
+    harness.unit.spec.failure_domain = Some(FailureDomain::Region);
+    assert_eq!(obstacle(&harness), None);
 }
 
 #[test]

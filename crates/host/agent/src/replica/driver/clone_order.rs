@@ -23,7 +23,7 @@ pub(super) fn must_wait(unit: &Unit, dc: &DcId, now: Timestamp) -> bool {
     }
 
     let home_region = status.placement.get(&status.home).map(|home| &home.region);
-    let needs_remote = unit.spec.failure_domain == FailureDomain::Region;
+    let needs_remote = unit.failure_domain() == FailureDomain::Region;
     let first = status
         .placement
         .iter()
@@ -55,7 +55,7 @@ mod tests {
         assert_eq!(waiting(&unit, at), [true, false]);
         assert_eq!(waiting(&unit, at + HEAD_START), [false, false]);
 
-        unit.spec.failure_domain = FailureDomain::Region;
+        unit.spec.failure_domain = Some(FailureDomain::Region);
         assert_eq!(waiting(&unit, at), [false, true]);
         unit.status.phase = Phase::Serving;
         assert_eq!(waiting(&unit, at), [false, false]);

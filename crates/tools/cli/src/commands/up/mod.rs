@@ -54,7 +54,7 @@ pub struct Args {
     /// The manifest [default: the one applied last, or the example]
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     manifest: Option<PathBuf>,
-    /// Run a control server and an etcd member in each data center; later runs remember this
+    /// Replicate the control plane with etcd, in both regions and at the witness; later runs remember this
     #[arg(long)]
     ha: bool,
     /// Return once the platform is ready, and keep it running until `dujiang down`

@@ -54,14 +54,15 @@ enum Command {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Lose a region with unreplicated commits, and recover by forced promotion
+    /// Lose a region, and verify that the other region serves
     ///
-    /// Stalls replication out of the region, then kills its data centers. Automatic failover must be blocked. Each unit is
-    /// then force-promoted with four-eyes approval. When the region returns, its loss manifests are verified.
+    /// Kills the region's data centers. Units with the failure domain `region` must continue by themselves, and lose nothing.
+    /// The control plane must survive the region.
     ///
-    /// THIS DRILL LOSES ACKNOWLEDGED WRITES and is rejected in production. The control plane must survive the region.
+    /// If a unit has the failure domain `datacenter`, THE DRILL LOSES ACKNOWLEDGED WRITES and is rejected in production. It
+    /// then stalls replication first, force-promotes with four-eyes approval, and verifies the loss manifests.
     #[command(
-        after_help = "Example:\n  dujiang drill region-loss chengdu --approver li.pem --lag 10s --outage 60s"
+        after_help = "Examples:\n  dujiang drill region-loss chengdu\n  dujiang drill region-loss chengdu --approver li.pem --lag 10s --outage 60s"
     )]
     RegionLoss {
         /// The region whose loss is simulated
