@@ -1,10 +1,17 @@
-/** The drill that the overview offers, the loss of a data center: whether it can start, how far it is, and what it found. */
-import type { Application, DataCenter, Operation, Report, Status, UnitView } from '../api/generated';
+/** The drills that the overview offers, the loss of a data center or a region: whether one can start, how far it is, and what it found. */
+import type { Application, DataCenter, Operation, Report, Status, Unit, UnitView } from '../api/generated';
 import { dataCenterState } from './datacenter';
 import { isFinished } from './operation';
 import { failoverRisk, isDegraded, unitState } from './unit';
 
-export const isDataCenterDrill = ({ spec }: Operation) => spec.type === 'drill' && spec.params['kind'] === 'datacenters';
+export type PowerLossKind = 'datacenters' | 'regions';
+
+export const isPowerLossDrill = ({ spec }: Operation) => spec.type === 'drill' && ['datacenters', 'regions'].includes(String(spec.params['kind']));
+
+/** Why the loss of a region would lose writes, as a message key, or `null` if every unit commits in both regions. */
+export function regionObstacle(units: Unit[]) {
+  return units.every(({ status }) => status.failure_domain === 'region') ? null : 'notRegional';
+}
 
 export interface DrillConditions {
   status: Status;
@@ -74,7 +81,7 @@ export function drillStages(operation: Operation): DrillStage[] {
   });
 }
 
-/** The data center that a running drill keeps powered off. The platform itself notices the failure only seconds later. */
+/** The data center or region that a running drill keeps powered off. The platform itself notices the failure only seconds later. */
 export function poweredOffBy(operation: Operation): string | undefined {
   const has = (event: string) => operation.status.events.some(({ name }) => name === event);
   return !isFinished(operation) && has('injected') && !has('healing') ? String(operation.spec.params['object']) : undefined;

@@ -8,7 +8,7 @@
   import { session } from '../api/session.svelte';
   import Attention from '../components/notices/Attention.svelte';
   import DrillPanel from '../components/operations/DrillPanel.svelte';
-  import LoseDataCenterButton from '../components/operations/LoseDataCenterButton.svelte';
+  import PowerLossButton from '../components/operations/PowerLossButton.svelte';
   import RecentOperations from '../components/operations/RecentOperations.svelte';
   import KeyMetrics from '../components/telemetry/KeyMetrics.svelte';
   import Topology from '../components/topology/Topology.svelte';
@@ -17,7 +17,7 @@
   import Loading from '../components/ui/Loading.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { serverText, t } from '../i18n/index.svelte';
-  import { isDataCenterDrill, poweredOffBy } from '../model/drill';
+  import { isPowerLossDrill, poweredOffBy } from '../model/drill';
   import { formatClock } from '../model/format';
   import { isFinished } from '../model/operation';
   import { idOf } from '../model/scope';
@@ -48,7 +48,7 @@
   const cloud = new Query<Lists<'pools'>>();
   /** The latest drill comes from the server, so a reload and other operators show it too. */
   const drill = $derived.by(() => {
-    const latest = live.operations.find(isDataCenterDrill);
+    const latest = live.operations.find(isPowerLossDrill);
     if (!latest || !isFinished(latest)) return latest;
     return msSinceEnd(latest) < DRILL_RESULT_MS && latest.metadata.name !== closedDrill ? latest : undefined;
   });
@@ -80,7 +80,9 @@
       </h1>
       <p class="muted">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>
     </div>
-    {#if session.can('resources.read')}<div class="toolbar"><LoseDataCenterButton {status} /></div>{/if}
+    {#if session.can('resources.read')}
+      <div class="toolbar"><PowerLossButton {status} kind="regions" /><PowerLossButton {status} kind="datacenters" /></div>
+    {/if}
   </div>
   {#if cloud.problem && !stale}<ErrorMessage problem={cloud.problem} />{/if}
   {#if drill}

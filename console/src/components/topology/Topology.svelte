@@ -25,7 +25,7 @@
   /** The caption of a data center: its most severe problem, or its request rate. */
   function stateOf(dc: string) {
     const [agent, gateway] = [status.agents[dc], status.gateways[dc]];
-    if (dc === poweredOff) return { critical: true, text: t().topology.poweredOff };
+    if (poweredOff && [dc, live.datacenters[dc]?.spec.region].includes(poweredOff)) return { critical: true, text: t().topology.poweredOff };
     if (!agent?.reporting) return { critical: true, text: t().datacenters.states.unreachable };
     if (!gateway?.reporting) return { critical: true, text: t().datacenters.states.gatewayDown };
     const held = Object.values(gateway.report?.held ?? {}).reduce((sum, count) => sum + count, 0);

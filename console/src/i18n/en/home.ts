@@ -33,8 +33,10 @@ export const messages = {
     truncated: (shown: number, total: number) => `Showing ${shown} of ${total}, the unhealthy ones first.`,
   },
   outage: {
-    button: 'Lose a data center',
-    question: 'Which data center loses power?',
+    kinds: {
+      datacenters: { button: 'Lose a data center', question: 'Which data center loses power?' },
+      regions: { button: 'Lose a region', question: 'Which region loses power?' },
+    },
     primaries: (count: number) => (count === 1 ? 'runs 1 primary' : `runs ${count} primaries`),
     servesThisPage: 'serves this page; open the console of another data center to choose it',
     confirm: (dc: string) => `Power off ${dc}`,
@@ -43,6 +45,7 @@ export const messages = {
       production: 'In production, request a drill on a data center’s page; it needs approval',
       installed: 'On an installed platform, run dujiang drill dc-loss',
       oneDataCenter: 'A failover needs a second data center',
+      notRegional: 'A unit does not commit in both regions, and could lose writes; run dujiang drill region-loss',
       noWorkload: 'No application declares a workload and a checker',
       running: 'A drill is in progress',
       drained: 'A drill needs every data center; undrain the drained one first',

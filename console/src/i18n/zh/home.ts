@@ -33,8 +33,10 @@ export const messages = {
     truncated: (shown: number, total: number) => `共 ${total} 个，已显示 ${shown} 个，异常的排在最前。`,
   },
   outage: {
-    button: '模拟数据中心故障',
-    question: '让哪个数据中心断电？',
+    kinds: {
+      datacenters: { button: '模拟数据中心故障', question: '让哪个数据中心断电？' },
+      regions: { button: '模拟地域故障', question: '让哪个地域断电？' },
+    },
     primaries: (count: number) => `运行 ${count} 个主库`,
     servesThisPage: '本页面由它提供；如需选择，请打开另一个数据中心的控制台',
     confirm: (dc: string) => `切断 ${dc} 的电源`,
@@ -43,6 +45,7 @@ export const messages = {
       production: '生产环境请在数据中心页面申请演练，需经审批',
       installed: '在安装部署的平台上，请运行 dujiang drill dc-loss',
       oneDataCenter: '故障切换需要第二个数据中心',
+      notRegional: '有单元未在两个地域提交，可能丢失写入；请运行 dujiang drill region-loss',
       noWorkload: '没有应用声明模拟负载和校验程序',
       running: '已有演练正在进行',
       drained: '演练需要所有数据中心；请先恢复已摘流的数据中心',

@@ -1,4 +1,4 @@
-<!-- The overview's button that starts the drill of a data center's loss, after a confirmation. -->
+<!-- The overview's button that starts the drill of a data center's or a region's loss, after a confirmation. -->
 <script lang="ts">
   import type { Settings, Status } from '../../api/generated';
   import { get } from '../../api/http';
@@ -6,12 +6,12 @@
   import { Query } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
-  import { drillObstacle, isInNetwork } from '../../model/drill';
+  import { type PowerLossKind, drillObstacle, isInNetwork, regionObstacle } from '../../model/drill';
   import { idOf } from '../../model/scope';
   import ActionButton from '../ui/ActionButton.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
 
-  let { status }: { status: Status } = $props();
+  let { status, kind }: { status: Status; kind: PowerLossKind } = $props();
 
   /** Longer than a failover with the timing profile `patient`, so that the new primaries serve while the data center is off. */
   const OUTAGE_SECONDS = 20;
@@ -24,6 +24,7 @@
   let chosen = $state<string>();
 
   const text = $derived(t().outage);
+  const wording = $derived(text.kinds[kind]);
   const obstacle = $derived(
     drillObstacle({
       status,
@@ -31,47 +32,48 @@
       applications: Object.values(live.applications),
       operations: live.operations,
       isProduction: live.hasResources ? settings.value?.items.some(({ spec }) => spec.production) : undefined,
-    }),
+    }) ?? (kind === 'regions' ? regionObstacle(live.units) : null),
   );
+  const groups = $derived(Map.groupBy(Object.keys(status.agents), (dc) => (kind === 'regions' ? (live.datacenters[dc]?.spec.region ?? dc) : dc)));
   const choices = $derived(
-    Object.keys(status.agents).map((dc) => ({
-      dc,
-      units: live.units.filter((unit) => unit.status.home === dc).map(({ metadata }) => idOf(metadata)),
-      // With a control server in each data center, this page would go dark with the data center that serves it.
-      servesThisPage: isInNetwork(location.hostname, live.datacenters[dc]?.spec.network ?? ''),
+    [...groups].map(([name, dcs]) => ({
+      name,
+      units: live.units.filter((unit) => dcs.includes(unit.status.home)).map(({ metadata }) => idOf(metadata)),
+      // With a control server in each region, this page would go dark with the data center that serves it.
+      servesThisPage: dcs.some((dc) => isInNetwork(location.hostname, live.datacenters[dc]?.spec.network ?? '')),
     })),
   );
   const proposed = $derived(choices.filter(({ servesThisPage }) => !servesThisPage).sort((a, b) => b.units.length - a.units.length)[0]);
-  const target = $derived(choices.find(({ dc }) => dc === chosen) ?? proposed);
+  const target = $derived(choices.find(({ name }) => name === chosen) ?? proposed);
 
   $effect(() => settings.poll(SETTINGS_POLL_MS, () => get('/v1/settings')));
 
-  async function start(dc: string) {
-    await starter.start('drill', { kind: 'datacenters', object: dc, seconds: OUTAGE_SECONDS, rate: RATE });
+  async function start(name: string) {
+    await starter.start('drill', { kind, object: name, seconds: OUTAGE_SECONDS, rate: RATE });
     // With the same idempotency key, the next request would return this drill again.
     starter = new OperationStarter();
   }
 </script>
 
-<ActionButton primary label={text.button} permission="operations.create" blocked={!!obstacle && text.obstacles[obstacle]}>
+<ActionButton primary={kind === 'datacenters'} label={wording.button} permission="operations.create" blocked={!!obstacle && text.obstacles[obstacle]}>
   {#snippet dialog(onclose)}
     {#if target}
-      {const { dc, units } = $derived(target)}
+      {const { name, units } = $derived(target)}
       {const failover = $derived(units.length > 0 ? [t().drill.failover(units)] : [])}
       <FormDialog
-        title={text.button}
-        submitLabel={text.confirm(dc)}
+        title={wording.button}
+        submitLabel={text.confirm(name)}
         disabled={!!obstacle}
-        effects={[t().drill.load, t().drill.kill(dc, OUTAGE_SECONDS), ...failover, t().drill.verify]}
-        onsubmit={() => start(dc)}
+        effects={[t().drill.load, t().drill.kill(name, OUTAGE_SECONDS), ...failover, t().drill.verify]}
+        onsubmit={() => start(name)}
         {onclose}
       >
         <fieldset>
-          <legend>{text.question}</legend>
-          {#each choices as choice (choice.dc)}
+          <legend>{wording.question}</legend>
+          {#each choices as choice (choice.name)}
             <label>
-              <input type="radio" name="dc" checked={choice.dc === dc} disabled={choice.servesThisPage} onchange={() => (chosen = choice.dc)} />
-              <strong>{choice.dc}</strong>
+              <input type="radio" name="target" checked={choice.name === name} disabled={choice.servesThisPage} onchange={() => (chosen = choice.name)} />
+              <strong>{choice.name}</strong>
               <span class="muted">{choice.servesThisPage ? text.servesThisPage : text.primaries(choice.units.length)}</span>
             </label>
           {/each}
