@@ -108,7 +108,7 @@ class Dujiang:
         return self.units()[unit]["unit"]["status"]["home"]
 
     def wait_healthy(self):
-        """Waits until every unit serves with all its replicas in the sync set."""
+        """Waits until every unit serves, and is fully replicated."""
         deadline = time.monotonic() + self._ready_s
         while True:
             try:
@@ -227,6 +227,6 @@ def _is_healthy(view):
     state = report.get("state", {})
     if status["phase"]["name"] != "serving" or state.get("name") != "primary" or not state.get("open"):
         return False
-    members = (state.get("confirmed") or {}).get("members", [])
     others = [dc for dc in spec["replicas"] if dc != status["home"]]
-    return all(dc in members and state["standbys"].get(dc, {}).get("streaming") for dc in others)
+    is_streaming = all(state["standbys"].get(dc, {}).get("streaming") for dc in others)
+    return is_streaming and view["rpo"]["durability"]["fully_replicated"] == "True"
