@@ -324,12 +324,10 @@ impl Metadata {
         Ok(sbom.components.map_or(0, |components| components.len()))
     }
 
-    /// Whether the program has a generator of ids that derives its worker from the MAC address.
-    pub fn has_derived_workers(&self) -> bool {
-        let found = self.0.get(TIMERS_FILE);
-        found.is_some_and(|json| {
-            serde_json::from_str(json).is_ok_and(|found: Timers| found.has_derived_workers)
-        })
+    /// How many workers the program's generators of ids all tell apart. `None` without a known generator.
+    pub fn snowflake_workers(&self) -> Option<u16> {
+        let found: Timers = serde_json::from_str(self.0.get(TIMERS_FILE)?).ok()?;
+        found.snowflake_workers
     }
 
     /// The text of the OpenAPI document that describes the release's API; `None` if the project has no such document.

@@ -16,8 +16,15 @@ pub struct Timers {
     pub unreadable: BTreeMap<String, String>,
     /// Whether the program selects `RedBeat`, the scheduler of Celery that takes a lock.
     pub has_redbeat: bool,
-    /// Whether the program has a generator of ids that derives its worker from the MAC address.
-    pub has_derived_workers: bool,
+    /// How many workers the program's generators of ids all tell apart. `None` without a known generator.
+    pub snowflake_workers: Option<u16>,
+}
+
+impl Timers {
+    /// Records a generator of ids that tells `workers` apart.
+    pub(super) fn add_generator(&mut self, workers: u16) {
+        self.snowflake_workers = Some(self.snowflake_workers.unwrap_or(workers).min(workers));
+    }
 }
 
 /// A compiled method with the annotation `@Scheduled`.

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read, Seek};
 use std::path::{Path, PathBuf};
 
+use dujiang_api::application::numbers::DERIVED_WORKERS;
 use dujiang_release::java::JAVA_DIR;
 use dujiang_sbom::jar;
 use zip::ZipArchive;
@@ -24,6 +25,8 @@ const QUARTZ_PACKAGES: [&str; 2] = ["org/quartz/", "org/springframework/scheduli
 
 /// The first version of MyBatis-Plus whose worker is a setting.
 const MYBATIS_PLUS_WITH_WORKER: [u32; 3] = [3, 5, 7];
+/// The workers that a Snowflake id tells apart if both of its fields of five bits are configured.
+const CONFIGURED_WORKERS: u16 = 1_024;
 
 trait Input: Read + Seek {}
 impl<T: Read + Seek> Input for T {}
@@ -124,13 +127,19 @@ impl<'a> Tree<'a> {
         // Only a build's own start of Spring Boot gives MyBatis-Plus its worker.
         let gets_defaults =
             matches!(&self.source, Source::Directory(_, prefix) if prefix.starts_with(JAVA_DIR));
-        let mut versions = self
+        let versions = self
             .paths
             .iter()
             .filter_map(|path| mybatis_plus_version(path));
-        search.timers.has_derived_workers |= versions.any(|version| {
-            !gets_defaults || version.as_slice() < MYBATIS_PLUS_WITH_WORKER.as_slice()
-        });
+        for version in versions {
+            let is_configured =
+                gets_defaults && version.as_slice() >= MYBATIS_PLUS_WITH_WORKER.as_slice();
+            search.timers.add_generator(if is_configured {
+                CONFIGURED_WORKERS
+            } else {
+                DERIVED_WORKERS
+            });
+        }
 
         let main_package = self.main_package();
         let in_class_dirs: Vec<(&String, &str)> = self
@@ -262,8 +271,9 @@ impl<'a> Tree<'a> {
                 line: None,
             });
         }
-        search.timers.has_derived_workers |=
-            mentions(&class, "hutool/") && mentions(&class, "Snowflake");
+        if mentions(&class, "hutool/") && mentions(&class, "Snowflake") {
+            search.timers.add_generator(DERIVED_WORKERS);
+        }
 
         let methods = scheduled_methods(&class)?;
         if !methods.is_empty() {

@@ -267,7 +267,7 @@ fn repeating_task_in_an_archive_is_refused() {
 }
 
 #[test]
-fn generator_without_a_configured_worker_is_recorded() {
+fn workers_of_a_generator_are_recorded() {
     let hutool = class_with(
         "Ids",
         &["cn/hutool/core/util/IdUtil", "getSnowflakeNextId"],
@@ -281,20 +281,24 @@ fn generator_without_a_configured_worker_is_recorded() {
         (
             ".java/app/BOOT-INF/classes/Ids.class".to_owned(),
             hutool,
-            true,
+            Some(32),
         ),
         (
             ".java/app/BOOT-INF/classes/Ids.class".to_owned(),
             other,
-            false,
+            None,
         ),
-        (format!(".java/app/{}", library("3.5.5")), Vec::new(), true),
+        (
+            format!(".java/app/{}", library("3.5.5")),
+            Vec::new(),
+            Some(32),
+        ),
         (
             format!(".java/app/{}", library("3.5.19")),
             Vec::new(),
-            false,
+            Some(1_024),
         ),
-        ("shop.jar".to_owned(), recent, true),
+        ("shop.jar".to_owned(), recent, Some(32)),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let place = dir.path().join(&path);
@@ -302,11 +306,8 @@ fn generator_without_a_configured_worker_is_recorded() {
         fs::write(place, content).unwrap();
 
         let found = find_timers(dir.path(), [path.as_str()]).unwrap_or_default();
-        assert_eq!(
-            found.contains(r#""has_derived_workers":true"#),
-            expected,
-            "{path}"
-        );
+        let found: serde_json::Value = serde_json::from_str(&found).unwrap_or_default();
+        assert_eq!(found["snowflake_workers"].as_u64(), expected, "{path}");
     }
 }
 

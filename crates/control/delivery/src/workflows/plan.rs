@@ -5,7 +5,6 @@ use std::time::Duration;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_api::application::numbers::DERIVED_WORKERS;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Params;
 use dujiang_api::resource::diff;
@@ -310,9 +309,7 @@ impl Plan {
         project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
         project.services = stage.services.clone().unwrap_or(project.services);
         project.env.extend(stage.env.clone());
-        if metadata.has_derived_workers() {
-            project.snowflake_workers.get_or_insert(DERIVED_WORKERS);
-        }
+        project.snowflake_workers = project.snowflake_workers.or(metadata.snowflake_workers());
         if let Some(zone) = cluster.unguarded_snapshot().settings().time_zone.clone() {
             project.env.entry("TZ".to_owned()).or_insert(zone);
         }

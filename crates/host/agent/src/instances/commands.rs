@@ -24,6 +24,8 @@ pub(crate) const RECORD_FILE: &str = "record.json";
 #[derive(Debug, Clone)]
 pub(crate) enum Preparation {
     Waiting(Dependency),
+    /// Other commands have all instance numbers that the host reserves for the application's commands.
+    Queued,
     /// The command cannot run on this host. The text gives the reason.
     Refused(String),
     Process(Box<Spec>),

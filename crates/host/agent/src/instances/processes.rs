@@ -357,16 +357,22 @@ impl Runtime for Processes {
                     });
 
             if workload.process_type == ProcessType::Command {
-                let preparation = prepare_command(obstacle.clone(), || {
-                    attachment.apply(command(view, workload, &reservation))
-                });
-                self.commands.insert(workload.process.clone(), preparation);
-                self.numbers.insert_command(
+                let allocated = &placement.numbers.commands;
+                let has_generator = workload.application.spec.snowflake_workers.is_some();
+                // A command that cannot start takes no number from the release command for which it may wait.
+                let candidates =
+                    numbers::for_commands(allocated, has_generator).filter(|_| obstacle.is_none());
+                let has_number = self.numbers.insert_command(
                     &reservation.dir,
                     command_workdir(view, workload),
-                    &placement.numbers.commands,
+                    candidates,
                     &earlier_numbers,
                 );
+                let preparation =
+                    prepare_command(obstacle.clone(), has_number || allocated.is_empty(), || {
+                        attachment.apply(command(view, workload, &reservation))
+                    });
+                self.commands.insert(workload.process.clone(), preparation);
             }
 
             for number in workload.numbers.clone() {
@@ -562,11 +568,16 @@ fn write_files(view: &HostView<'_>, dir: &Path, workload: &Workload, uid: u32) -
     })
 }
 
-fn prepare_command(obstacle: Option<Obstacle>, spec: impl FnOnce() -> Spec) -> Preparation {
+fn prepare_command(
+    obstacle: Option<Obstacle>,
+    may_start: bool,
+    spec: impl FnOnce() -> Spec,
+) -> Preparation {
     match obstacle {
         Some((Dependency::Sandbox, Some(refusal))) => Preparation::Refused(refusal),
         Some((dependency, _)) => Preparation::Waiting(dependency),
-        None => Preparation::Process(Box::new(spec())),
+        None if may_start => Preparation::Process(Box::new(spec())),
+        None => Preparation::Queued,
     }
 }
 

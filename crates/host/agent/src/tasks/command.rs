@@ -62,6 +62,9 @@ pub(crate) async fn run(
             }
             Some(Preparation::Refused(reason)) => return Err(reason.into()),
             Some(Preparation::Waiting(dependency)) => task.set_blocked(dependency.note()),
+            Some(Preparation::Queued) => {
+                task.set_blocked("waiting for another command to end".to_owned());
+            }
             None => task.set_blocked("waiting for its host".to_owned()),
         }
         sleep(POLL_INTERVAL).await;
