@@ -34,13 +34,14 @@
       isProduction: live.hasResources ? settings.value?.items.some(({ spec }) => spec.production) : undefined,
     }) ?? (kind === 'regions' ? regionObstacle(live.units) : null),
   );
-  const groups = $derived(Map.groupBy(Object.keys(status.agents), (dc) => (kind === 'regions' ? (live.datacenters[dc]?.spec.region ?? dc) : dc)));
+  const groupOf = (dc: string): string => (kind === 'regions' ? (live.datacenters[dc]?.spec.region ?? dc) : dc);
+  const dataCenters = $derived(Object.keys(status.agents));
   const choices = $derived(
-    [...groups].map(([name, dcs]) => ({
+    [...new Set(dataCenters.map(groupOf))].map((name) => ({
       name,
-      units: live.units.filter((unit) => dcs.includes(unit.status.home)).map(({ metadata }) => idOf(metadata)),
+      units: live.units.filter((unit) => groupOf(unit.status.home) === name).map(({ metadata }) => idOf(metadata)),
       // With a control server in each region, this page would go dark with the data center that serves it.
-      servesThisPage: dcs.some((dc) => isInNetwork(location.hostname, live.datacenters[dc]?.spec.network ?? '')),
+      servesThisPage: dataCenters.some((dc) => groupOf(dc) === name && isInNetwork(location.hostname, live.datacenters[dc]?.spec.network ?? '')),
     })),
   );
   const proposed = $derived(choices.filter(({ servesThisPage }) => !servesThisPage).sort((a, b) => b.units.length - a.units.length)[0]);
