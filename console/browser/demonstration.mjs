@@ -1,4 +1,4 @@
-/** Browser test of the demonstration: an operator loses a data center from the overview, while a customer pays.
+/** Browser test of the demonstration: an operator loses a data center while a customer pays, and then a region.
  * With `RECORD=1` it also saves the pictures of the README; see scripts/record-pictures. */
 import assert from 'node:assert/strict';
 import { readFile } from 'node:fs/promises';
@@ -22,6 +22,7 @@ const TEXTS = {
     rate: 'Request rate',
     share: 'Share of application bank',
     lose: 'Lose a data center…',
+    loseRegion: 'Lose a region…',
     confirm: /^Power off /,
     running: 'A drill is in progress',
     drill: 'Drill',
@@ -51,6 +52,7 @@ const TEXTS = {
     rate: '请求速率',
     share: '应用 bank 的分摊',
     lose: '模拟数据中心故障…',
+    loseRegion: '模拟地域故障…',
     confirm: /^切断 /,
     running: '已有演练正在进行',
     drill: '演练',
@@ -198,13 +200,27 @@ await runSteps({
     assert.equal(toMinorUnits(await mobile.balance(phone)), toMinorUnits(balanceBefore) - 1250n);
   },
 
+  async 'loses the main region, and no payment'() {
+    await button(text.loseRegion).click(DRILL_TIMEOUT);
+    await page.getByRole('radio', { name: 'chengdu' }).check();
+    await checkText('region-confirmation');
+    await page.getByRole('button', { name: text.confirm }).click();
+
+    await panel.getByText(text.verified).waitFor(DRILL_TIMEOUT);
+    await panel.getByText(text.succeeded, { exact: true }).waitFor();
+    assert(Number(await figure(text.acknowledged)) > 100);
+    assert.equal(await figure(text.lost), '0');
+    await checkPage('region-result');
+    await panel.getByRole('button', { name: text.close }).click();
+  },
+
   async 'follows a running drill across a reload, and offers no second one'() {
     await button(text.lose).click(DRILL_TIMEOUT);
     await page.getByRole('button', { name: text.confirm }).click();
     await panel.waitFor();
     await page.reload();
     await panel.waitFor();
-    await page.getByText(text.running).waitFor();
+    await page.getByText(text.running).filter({ visible: true }).waitFor();
     assert(await button(text.lose).isDisabled());
   },
 
