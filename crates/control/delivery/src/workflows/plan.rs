@@ -6,7 +6,7 @@ use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::{Application, ApplicationSpec};
-use dujiang_api::operation::Params;
+use dujiang_api::operation::{Operation, Params};
 use dujiang_api::resource::diff;
 use dujiang_api::resource::diff::{Diff, FieldChange};
 use dujiang_api::unit::UnitSpec;
@@ -16,6 +16,7 @@ use dujiang_control_core::approval::{self, APPROVAL_TTL};
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, admission};
+use dujiang_database::operation::RestoreApplication;
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit, subject_id};
@@ -516,6 +517,17 @@ impl Plan {
 /// Runs admission for `spec` as the new spec of the application `name`, as a controller's write that needs no approval.
 /// Returns the uncommitted transaction that stores it.
 pub(super) async fn put(cluster: &Cluster, name: &str, spec: &ApplicationSpec) -> ApiResult<Txn> {
+    let cache = cluster.unguarded_snapshot();
+    let stored = cache.get::<ApplicationSpec>(name);
+    let restore = running_restore(
+        stored.and_then(|stored| stored.spec.held_by.as_deref()),
+        cache.operations.values().map(Operation::name),
+    );
+    let spec = ApplicationSpec {
+        held_by: restore.or(spec.held_by.as_deref()).map(str::to_owned),
+        ..spec.clone()
+    };
+
     admission::prepare(
         cluster,
         ApplicationSpec::PLURAL,
@@ -523,4 +535,33 @@ pub(super) async fn put(cluster: &Cluster, name: &str, spec: &ApplicationSpec) -
         &json!({"spec": spec}),
     )
     .await
+}
+
+/// The `holder` of an application, if that is one of the `unfinished` operations and a restore. A rollout must not start
+/// programs while a restore replaces their files.
+fn running_restore<'a>(
+    holder: Option<&'a str>,
+    mut unfinished: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    holder.filter(|holder| {
+        holder.starts_with(RestoreApplication::TYPE) && unfinished.any(|name| name == *holder)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_restore_keeps_its_hold() {
+        let unfinished = ["restore-application-web-2", "rollout-web-7"];
+        for (holder, is_kept) in [
+            ("restore-application-web-2", true),
+            ("restore-application-web-1", false),
+            ("rollout-web-7", false),
+        ] {
+            let kept = running_restore(Some(holder), unfinished.into_iter());
+            assert_eq!(kept.is_some(), is_kept, "{holder}");
+        }
+    }
 }
