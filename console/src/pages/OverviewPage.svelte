@@ -106,6 +106,7 @@
 <style>
   .headline {
     flex: 1 320px;
+    overflow-wrap: anywhere;
   }
   .headline p {
     margin-top: var(--s1);
