@@ -334,7 +334,8 @@ impl<'a> Run<'a> {
         if self.state.is_none()
             && has_only_files(&self.ctx.cluster.unguarded_snapshot(), self.params)
         {
-            *self.state = Some(RestoreState::of_files(self.operation.id(), self.params));
+            let (application, time) = (self.params.application.clone(), self.params.time);
+            *self.state = Some(RestoreState::new(self.operation.id(), application, time));
             return Ok(Progress::Done);
         }
         if let Some(waiting) = self.wait_for_gateways() {

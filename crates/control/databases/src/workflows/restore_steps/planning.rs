@@ -173,21 +173,13 @@ impl Request {
         state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
         let mut restore = RestoreState {
-            operation: operation.id().to_owned(),
-            application: self.application.clone(),
             purpose: self.purpose,
-            time: self.time,
             copy,
             reads_replaced: self.reads_replaced,
             masking: self.masking.clone(),
             units: self.place(&ctx.cluster)?,
             live: self.live.clone(),
-            sealed: BTreeMap::new(),
-            blocked_since: None,
-            closed_at: None,
-            switched_at: None,
-            has_passed: false,
-            cancelled_commands: Vec::new(),
+            ..RestoreState::new(operation.id(), self.application.clone(), self.time)
         };
 
         let target = restore.target();

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dujiang_database::lineage::BackupSource;
-use dujiang_database::operation::RestoreApplication;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::RecoveryTarget;
@@ -97,13 +96,13 @@ pub(crate) struct RestoredUnit {
 }
 
 impl RestoreState {
-    /// The plan of a restore that replaces no database, and closes no unit.
-    pub(crate) fn of_files(operation: &str, params: &RestoreApplication) -> Self {
+    /// The plan of a restore that has not begun, and has no units. A restore of only files needs no more.
+    pub(crate) fn new(operation: &str, application: AppId, time: Option<Timestamp>) -> Self {
         Self {
             operation: operation.to_owned(),
-            application: params.application.clone(),
+            application,
             purpose: Purpose::InPlace,
-            time: params.time,
+            time,
             copy: String::new(),
             reads_replaced: false,
             masking: None,
