@@ -4,6 +4,7 @@ owner: sales
 command: [/usr/bin/python3, -u, app.py]  # needs python3-psycopg on the hosts
 files: [app.py, drill.py]
 singleton: false  # runs in every data center
+idempotent_timers: true  # only a drill runs the loop in drill.py
 probe: /health
 cpu_millis: 250
 memory_mib: 128

@@ -15,7 +15,7 @@ violations contains {"message": message, "line": method.line} if {
 	])
 }
 
-violations contains {"message": sprintf("cannot be searched for @Scheduled methods: %s", [cause]), "not_examined": true} if {
+violations contains {"message": sprintf("cannot be searched for timers: %s", [cause]), "not_examined": true} if {
 	count(repeating) > 0
 	cause := object.get(input, "unreadable", "")
 	cause != ""

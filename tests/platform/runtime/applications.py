@@ -44,6 +44,8 @@ class Application(Client):
             "cpu_millis": 200,
             "memory_mib": MEMORY_MIB,
             "singleton": False,
+            "idempotent_timers": True,
+            "snowflake_workers": 1024 if IMAGE else None,
             "instances": 1,
             "data_centers": [dc],
             "hostnames": [self.hostname],

@@ -87,7 +87,7 @@ def build_image(project):
             shutil.rmtree(path)
         elif path.name not in ["dujiang.yaml", "Procfile"]:
             path.unlink()
-    replace(project / "dujiang.yaml", "build: python manage.py collectstatic --noinput", f"image: {image}")
+    replace(project / "dujiang.yaml", "build: python manage.py collectstatic --noinput", f"image: {image}\nidempotent_timers: true\nsnowflake_workers: 1024")
 
 
 def replace(path, old, new):

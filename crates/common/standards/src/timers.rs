@@ -7,9 +7,13 @@ use std::path::{Path, PathBuf};
 
 use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
+use dujiang_api::application::numbers::DERIVED_WORKERS;
 use dujiang_api::application::process::WEB;
+use dujiang_api::application::workload::Connector;
 use dujiang_artifact::Timers;
-use dujiang_artifact::commands::{base_name, scheduler_of, simple_commands};
+use dujiang_artifact::commands::{
+    SLEEPING_LOOP, base_name, has_sleeping_loop, scheduler_of, simple_commands,
+};
 use dujiang_release::project::Project;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -49,6 +53,9 @@ struct Application {
     declaration: Declaration,
     /// The web process comes first, with no command if the application has none.
     processes: Vec<Process>,
+    image: Option<String>,
+    /// Whether the ids that the program generates differ between any two Pods.
+    has_safe_ids: bool,
 }
 
 /// Adds to the `facts` of an application what its `project`, in the directory `dir`, says about timers.
@@ -139,7 +146,8 @@ pub(crate) fn subjects(name: &str, text: &str) -> Result<Vec<Subject>, InputErro
 }
 
 fn scheduler_facts(name: &str, line: Option<usize>, path: &str) -> Value {
-    json!({"scheduler": name, "line": line, "path": path, "processes": [], "is_idempotent": false})
+    json!({"scheduler": name, "line": line, "path": path, "processes": [], "is_idempotent": false,
+        "image": "", "has_safe_ids": true})
 }
 
 /// Tells each timer's subject which processes repeat the timer, and adds a subject for each scheduler in a command.
@@ -177,6 +185,7 @@ pub(crate) fn resolve(subjects: &mut Vec<Subject>) {
 
     for application in &applications {
         subjects.extend(application.schedulers_in_commands(has_redbeat));
+        subjects.extend(application.unsearched_image());
     }
 }
 
@@ -258,6 +267,10 @@ impl Application {
             subject: subject.clone(),
             declaration,
             processes: [web].into_iter().chain(others).collect(),
+            // Kubernetes chooses a Pod's MAC address, so a generator must use the variables. The SDK has no numbers.
+            has_safe_ids: spec.workload().connector() == Connector::Sdk
+                || spec.snowflake_workers > Some(DERIVED_WORKERS),
+            image: spec.image.clone(),
         })
     }
 
@@ -313,18 +326,33 @@ impl Application {
                 WEB => "spec.command".to_owned(),
                 name => format!("spec.processes.{name}"),
             };
-            let mut facts = scheduler_facts(process.scheduler(has_redbeat)?, None, &path);
-            facts["processes"] = repeating(&[process]).into();
-            facts["is_idempotent"] = self.declaration.idempotent_timers.into();
-
-            Some(Subject {
-                kind: SCHEDULER.to_owned(),
-                name: self.declaration.name.clone(),
-                facts: Ok(facts),
-                ..self.subject.clone()
-            })
+            let facts = scheduler_facts(process.scheduler(has_redbeat)?, None, &path);
+            Some(self.scheduler(facts, &[process]))
         };
         self.processes.iter().filter_map(subject).collect()
+    }
+
+    /// The subject for an image, whose code no search has seen.
+    fn unsearched_image(&self) -> Option<Subject> {
+        let mut facts = scheduler_facts("", None, "spec.image");
+        facts["image"] = self.image.as_deref()?.into();
+        facts["has_safe_ids"] = self.has_safe_ids.into();
+
+        let processes: Vec<&Process> = self.processes.iter().collect();
+        Some(self.scheduler(facts, &processes))
+    }
+
+    /// The subject for a scheduler with these `facts`, which runs in `processes`.
+    fn scheduler(&self, mut facts: Value, processes: &[&Process]) -> Subject {
+        facts["processes"] = repeating(processes).into();
+        facts["is_idempotent"] = self.declaration.idempotent_timers.into();
+
+        Subject {
+            kind: SCHEDULER.to_owned(),
+            name: self.declaration.name.clone(),
+            facts: Ok(facts),
+            ..self.subject.clone()
+        }
     }
 }
 
@@ -337,7 +365,8 @@ impl Process {
     fn scheduler(&self, has_redbeat: bool) -> Option<&'static str> {
         let is_locked = has_redbeat || self.words().any(|word| word.contains("RedBeatScheduler"));
         let mut found = self.commands.iter().filter_map(|words| scheduler_of(words));
-        found.find(|name| !(is_locked && name.starts_with("celery")))
+        let known = found.find(|name| !(is_locked && name.starts_with("celery")));
+        known.or_else(|| has_sleeping_loop(&self.commands).then_some(SLEEPING_LOOP))
     }
 }
 

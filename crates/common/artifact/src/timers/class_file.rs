@@ -3,7 +3,7 @@
 use std::io;
 
 use noak::error::DecodeError;
-use noak::reader::{AttributeContent, Class, Method};
+use noak::reader::{Attribute, AttributeContent, Class};
 
 use super::found::ScheduledMethod;
 
@@ -43,35 +43,44 @@ pub(super) fn scheduled_methods(bytes: &[u8]) -> Result<Vec<ScheduledMethod>, Se
         .display()
         .to_string();
 
-    let mut found = Vec::new();
-    for method in class.methods() {
-        let method = method?;
-        let annotations = annotations_of(&class, &method)?;
-        let has = |name: &str| {
+    let class_name = class_name.replace('/', ".");
+    let scheduled = |name: String, annotations: Vec<String>| {
+        let has = |end: &str| {
             annotations
                 .iter()
-                .any(|descriptor| descriptor.ends_with(name))
+                .any(|descriptor| descriptor.ends_with(end))
         };
-
         // The compiler wraps a repeated `@Scheduled` in `@Schedules`.
-        if has("/Scheduled;") || has("/Schedules;") {
-            let method_name = pool.retrieve(method.name())?.display();
-            found.push(ScheduledMethod {
-                name: format!("{}.{method_name}", class_name.replace('/', ".")),
-                has_lock: has("/SchedulerLock;"),
-            });
-        }
+        (has("/Scheduled;") || has("/Schedules;")).then(|| ScheduledMethod {
+            name,
+            has_lock: has("/SchedulerLock;"),
+        })
+    };
+
+    // An annotation that has `@Scheduled` schedules each method that has the annotation.
+    let own = annotations_of(&class, class.attributes())?;
+    let mut found = Vec::from_iter(scheduled(format!("@{class_name}"), own));
+    for method in class.methods() {
+        let method = method?;
+        let name = format!("{class_name}.{}", pool.retrieve(method.name())?.display());
+        found.extend(scheduled(
+            name,
+            annotations_of(&class, method.attributes())?,
+        ));
     }
 
     Ok(found)
 }
 
-/// The type descriptors of a method's annotations, such as `Lshop/Audited;`.
-fn annotations_of<'a>(class: &Class<'a>, method: &Method<'a>) -> Result<Vec<String>, SearchError> {
+/// The type descriptors of the annotations among these `attributes`, such as `Lshop/Audited;`.
+fn annotations_of<'a>(
+    class: &Class<'a>,
+    attributes: impl IntoIterator<Item = Result<Attribute<'a>, DecodeError>>,
+) -> Result<Vec<String>, SearchError> {
     let pool = class.pool();
     let mut descriptors = Vec::new();
 
-    for attribute in method.attributes() {
+    for attribute in attributes {
         let attribute = attribute?;
         if pool.retrieve(attribute.name())?.as_bytes() != b"RuntimeVisibleAnnotations" {
             continue;

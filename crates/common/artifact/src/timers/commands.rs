@@ -1,5 +1,7 @@
 //! Finds the schedulers that a command line or a shell script starts.
 
+pub use super::loops::{SLEEPING_LOOP, has_sleeping_loop};
+
 /// Splits a command line, which may contain a shell script, into the words of its simple commands.
 pub fn simple_commands(command_line: &[String]) -> Vec<Vec<String>> {
     let script = command_line

@@ -8,6 +8,7 @@ mod class_file;
 pub mod commands;
 mod found;
 mod java;
+mod loops;
 mod sources;
 
 use std::path::Path;

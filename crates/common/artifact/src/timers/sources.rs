@@ -1,4 +1,4 @@
-//! Finds schedulers and repeating timers in the source files of Python, JavaScript and Java, and in shell scripts.
+//! Finds schedulers and repeating timers in the source files of Python, JavaScript, Java and Go, and in shell scripts.
 //!
 //! Libraries that coordinate through a database or Redis are not listed: for example Agenda, `BullMQ`, rq-scheduler
 //! and `JobRunr`.
@@ -8,9 +8,13 @@ use std::path::Path;
 
 use super::commands::{scheduler_of, simple_commands};
 use super::found::{JAVA_REPEATS, Scheduler, Search, code_lines, extension, is_settings};
+use super::loops::{SLEEPING_LOOP, sleeping_loop};
 
-/// A larger source file is generated, such as a bundle with all libraries.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The size of the largest source file, such as a bundle with all libraries.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+const SOURCE_EXTENSIONS: [&str; 11] = [
+    "cjs", "cts", "go", "java", "js", "kt", "mjs", "mts", "py", "sh", "ts",
+];
 
 /// A library, the module that a program imports, and the calls that show that the program schedules something.
 type Library = (&'static str, &'static str, &'static [&'static str]);
@@ -42,14 +46,16 @@ const NODE: [Library; 7] = [
     ),
 ];
 const QUARTZ: [&str; 3] = ["TriggerBuilder.", "newTrigger(", "TriggerFactoryBean("];
-/// Only a file with one of these words runs in Node.js, and not in a browser.
-const NODE_SIGNS: [&str; 5] = [
-    "module.exports",
-    "process.env.PORT",
-    "\"node:",
-    "'node:",
-    " = require(",
+const GO: [&str; 4] = [
+    "time.NewTicker",
+    "time.Tick",
+    "cron.New",
+    "gocron.NewScheduler",
 ];
+/// A file with one of these words runs in Node.js, and not in a browser.
+const NODE_SIGNS: [&str; 3] = ["process.env.PORT", "\"node:", "'node:"];
+/// A file with one of these words runs in Node.js, unless the file uses a browser's `window`.
+const MODULE_SIGNS: [&str; 2] = ["module.exports", " = require("];
 /// The directories of files for browsers.
 const BROWSER_DIRS: [&str; 8] = [
     "assets",
@@ -64,7 +70,19 @@ const BROWSER_DIRS: [&str; 8] = [
 
 pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
     for path in paths.iter().filter(|path| !is_test(path)) {
-        let read = || read_small(&dir.join(path)).unwrap_or_default();
+        let is_source = SOURCE_EXTENSIONS.contains(&extension(path));
+        if !is_source && !is_settings(path) {
+            continue;
+        }
+        let Some(text) = read(&dir.join(path)) else {
+            let cause = format!("the file exceeds {} MiB", FILE_BYTES_MAX >> 20);
+            search
+                .timers
+                .unreadable
+                .extend(is_source.then(|| ((*path).to_owned(), cause)));
+            continue;
+        };
+
         let found = |name: &str, line| Scheduler {
             name: name.to_owned(),
             file: (*path).to_owned(),
@@ -72,7 +90,6 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
         };
         match extension(path) {
             "py" => {
-                let text = read();
                 search.timers.has_redbeat |=
                     code_lines(&text).any(|(_, line)| line.contains("RedBeatScheduler"));
                 search
@@ -81,16 +98,21 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
                     .extend(uses(path, &text, &PYTHON, is_python_import));
             }
             "js" | "cjs" | "mjs" | "ts" | "cts" | "mts" => {
-                let text = read();
                 let schedulers = &mut search.timers.schedulers;
                 schedulers.extend(uses(path, &text, &NODE, is_node_import));
-                if runs_in_node(path, &text) {
-                    let line = first_call(&text, &["setInterval("]);
-                    schedulers.extend(line.map(|line| found("setInterval", line)));
+                if !runs_in_node(path, &text) {
+                    continue;
                 }
+                let line = first_call(&text, &["setInterval("]);
+                schedulers.extend(line.map(|line| found("setInterval", line)));
+            }
+            "go" => {
+                let call =
+                    |name: &&str| Some(found(name, first_call(&text, &[&format!("{name}(")])?));
+                search.timers.schedulers.extend(GO.iter().find_map(call));
             }
             "sh" => {
-                for (number, line) in code_lines(&read()) {
+                for (number, line) in code_lines(&text) {
                     let commands = simple_commands(&[line.to_owned()]);
                     let name = commands.iter().find_map(|words| scheduler_of(words));
                     let name = name.filter(|_| !line.contains("RedBeatScheduler"));
@@ -101,7 +123,6 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
                 }
             }
             "java" | "kt" => {
-                let text = read();
                 search.read_quartz_settings(&text);
                 let mut repeats = JAVA_REPEATS.iter();
                 let repeat =
@@ -115,16 +136,21 @@ pub(super) fn search(dir: &Path, paths: &[&str], search: &mut Search) {
                         .insert(((*path).to_owned(), Some(line)));
                 }
             }
-            _ if is_settings(path) => search.read_quartz_settings(&read()),
-            _ => {}
+            _ => search.read_quartz_settings(&text),
+        }
+
+        // Many libraries are driven by such a loop, and one finding is enough.
+        let schedulers = &mut search.timers.schedulers;
+        if is_source && !schedulers.iter().any(|known| known.file == *path) {
+            schedulers.extend(sleeping_loop(&text).map(|line| found(SLEEPING_LOOP, line)));
         }
     }
 }
 
 fn runs_in_node(path: &str, text: &str) -> bool {
+    let has = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
     !path.split('/').any(|dir| BROWSER_DIRS.contains(&dir))
-        && !text.contains("window.")
-        && NODE_SIGNS.iter().any(|sign| text.contains(sign))
+        && (has(&NODE_SIGNS) || has(&MODULE_SIGNS) && !text.contains("window."))
 }
 
 fn is_test(path: &str) -> bool {
@@ -135,13 +161,15 @@ fn is_test(path: &str) -> bool {
             .any(|part| name.contains(part))
 }
 
-fn read_small(path: &Path) -> Option<String> {
+/// The text of a file; `None` if the file is too large.
+fn read(path: &Path) -> Option<String> {
     // Opening a FIFO would block forever, and a link can leave the project.
-    let metadata = path.symlink_metadata().ok()?;
-    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-        return None;
-    }
-    Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
+    let bytes = match path.symlink_metadata() {
+        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => return None,
+        Ok(metadata) if metadata.is_file() => fs::read(path).unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn uses(

@@ -455,3 +455,84 @@ fn library_counts_where_the_program_uses_it() {
         assert_eq!(places, Vec::from_iter(place), "{fields} {path}");
     }
 }
+
+#[test]
+fn image_for_several_instances_must_declare_what_no_search_can_see() {
+    const IMAGE: &str = "image: registry.example/shop:1\ncommand: [shop]\n";
+    const TIMERS: &str = "idempotent_timers: true";
+    const IDS: &str = "snowflake_workers: 1024";
+
+    for (project, expected) in [
+        ("name: shop\n".to_owned(), &[][..]),
+        (SEVERAL.to_owned(), &[TIMERS, IDS]),
+        (format!("{SEVERAL}{TIMERS}\n"), &[IDS]),
+        (
+            format!("{SEVERAL}{TIMERS}\nsnowflake_workers: 32\n"),
+            &[IDS],
+        ),
+        (format!("{SEVERAL}{IDS}\n"), &[TIMERS]),
+        (format!("{SEVERAL}{TIMERS}\n{IDS}\n"), &[]),
+    ] {
+        let found = refusals(&format!("{project}{IMAGE}"), &[]).concat();
+        let asked: Vec<_> = [TIMERS, IDS]
+            .into_iter()
+            .filter(|line| found.contains(line))
+            .collect();
+        assert_eq!(asked, expected, "{project}{found}");
+    }
+}
+
+#[test]
+fn timer_without_a_library_or_in_a_bundle_is_refused() {
+    let bundle = format!(
+        "{}require(\"node:http\"); window.a; setInterval(charge, 1000)",
+        "var a = 1;\n".repeat(200_000)
+    );
+
+    for (name, code, expected) in [
+        (
+            "app.py",
+            "while True:\n    charge()\n    time.sleep(60)\n",
+            "app.py:1: a loop that sleeps",
+        ),
+        (
+            "main.go",
+            "for range time.Tick(time.Hour) {\n",
+            "main.go:1: time.Tick",
+        ),
+        (
+            "dist/server.js",
+            &bundle,
+            "dist/server.js:200001: setInterval",
+        ),
+    ] {
+        let found = refusals(
+            &format!("{SEVERAL}command: ./run"),
+            &[(name, code.as_bytes())],
+        );
+        assert!(
+            found.len() == 1 && found[0].starts_with(expected),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn annotation_that_wraps_scheduled_is_refused() {
+    // The class's own attributes follow its methods, and take the place of the final count of zero.
+    let mut annotation = class("shop/Nightly", &[SCHEDULED]);
+    let (start, end) = (annotation.len() - 24, annotation.len() - 2);
+    let attributes = annotation[end - 14..end].to_vec();
+    annotation.truncate(start);
+    annotation.extend([0, 0].into_iter().chain(attributes));
+
+    let war = zip(&[("WEB-INF/classes/shop/Nightly.class", &annotation)]);
+    let found = refusals(
+        &format!("{SEVERAL}java: {{archive: a.war}}"),
+        &[("a.war", &war)],
+    );
+    assert!(
+        found.len() == 1 && found[0].starts_with("a.war: @shop.Nightly is @Scheduled"),
+        "{found:?}"
+    );
+}

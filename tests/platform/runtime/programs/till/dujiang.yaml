@@ -5,6 +5,7 @@ command: [/usr/bin/python3, -u, till.py]
 processes:
   release: { command: psql --single-transaction --set ON_ERROR_STOP=1 --file schema.sql }
 singleton: false
+idempotent_timers: true
 database: true
 probe: /
 cpu_millis: 250
