@@ -115,6 +115,34 @@ class Contract(RuntimeTestCase):
             self.assertIn("runs in its data centers", application.deploy())
         self.assertEqual(application.describe()["env"]["RELEASE"], release)
 
+    def test_each_instance_has_its_own_number(self):
+        application = stock()
+        self.addCleanup(application.deploy)
+
+        def numbers():
+            envs = [application.describe()["env"] for _ in range(12)]
+            for env in envs:
+                self.assertEqual(env["CLIENT"], f"stock-{env['INSTANCE_NUMBER']}")
+                self.assertEqual(int(env["SNOWFLAKE_DATACENTER_ID"]), int(env["INSTANCE_NUMBER"]) % 32)
+            return {env["INSTANCE_NUMBER"] for env in envs}
+
+        seen = []
+        for release in ["first", "second"]:
+            application.deploy(instances=2, env={"CLIENT": "stock-$(INSTANCE_NUMBER)", "RELEASE": release})
+            seen += wait_for("two numbers", numbers, lambda found: len(found) == 2)
+        seen.append(dujiang("app", "exec", "stock", "--", "sh", "-c", "echo $INSTANCE_NUMBER").strip())
+        self.assertEqual(len({int(number) for number in seen}), 5, seen)
+
+        with Load(lambda dc: application.via(dc).invoke("describe")):
+            dujiang("app", "scale", "stock", "--instances", 1)
+            wait_for("one number", numbers, lambda found: len(found) == 1)
+
+    def test_refused_write_is_named(self):
+        script = "import os; open('/var/log/a.log', 'w'); os.makedirs('/uploads'); open('/uploads/a', 'wb', 0).write(b'a')"
+        output = self.failed_rollout(command=["/usr/bin/python3", "-c", script])
+        if IS_ISOLATED:
+            self.assertIn("`paths: { /uploads: scratch }`", output)
+
     def test_scale_within_quota(self):
         application = stock()
         self.addCleanup(application.deploy)

@@ -56,7 +56,10 @@ pub(crate) fn of(
         (STABLE, crash_loop(application, hosts)),
         (
             WRITABLE,
-            (!refused.is_empty()).then(|| paths::advice(&refused)),
+            (!refused.is_empty()).then(|| match application.spec.image {
+                Some(_) => paths::advice_for_pod(&refused),
+                None => paths::advice(&refused),
+            }),
         ),
     ];
     reasons

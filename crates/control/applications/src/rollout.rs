@@ -20,11 +20,11 @@ mod members;
 use std::collections::BTreeMap;
 use std::slice;
 
-use dujiang_api::application::Application;
 use dujiang_api::application::instances::{
     ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, InstanceTemplate,
     UPDATED,
 };
+use dujiang_api::application::{Application, paths};
 use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_control_core::conditions;
@@ -338,6 +338,16 @@ pub(crate) fn update_endpoints(
     status.endpoints = endpoints;
 }
 
+/// The end of a failure's description, if the instance with this `report` could not write some paths.
+fn advice(report: Option<&InstanceReport>, template: Option<&InstanceTemplate>) -> String {
+    let is_pod = template.is_some_and(|template| template.image.is_some());
+    match report.map_or_default(|report| report.refused_writes.as_slice()) {
+        [] => String::new(),
+        refused if is_pod => format!("; {}", paths::advice_for_pod(refused)),
+        refused => format!("; {}", paths::advice(refused)),
+    }
+}
+
 struct Rollout<'a> {
     all_hosts: &'a BTreeMap<DcId, Vec<HostState>>,
     application: &'a Application,
@@ -491,18 +501,14 @@ impl Rollout<'_> {
             format!("revision {} is starting in {dc}", set.revision)
         };
         let failed = format!("revision {} fails in {dc}:", set.revision);
-        let refused = report.map_or_default(|report| report.refused_writes.as_slice());
-        let advice = match refused {
-            [] => String::new(),
-            paths => format!("; {}", dujiang_api::application::paths::advice(paths)),
-        };
+        let template = status.template(set.revision);
+        let advice = advice(report, template);
         // The first cause is kept, so that a crash loop does not rewrite the status.
         if let Some(previous) = self.previous.filter(|condition| {
             condition.reason.starts_with(&failed) && condition.reason.contains(&advice)
         }) {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
-        let template = self.application.status.template(set.revision);
         let mut start_timeout = template.map_or_default(InstanceTemplate::start_timeout);
         if number >= FIRST_WORKER {
             // A busy worker is watched for this long before it counts as ready.

@@ -9,6 +9,9 @@ use std::net::Ipv4Addr;
 
 use crate::variables::Variables;
 
+/// The variable that holds an instance's number.
+pub const NUMBER_VARIABLE: &str = "INSTANCE_NUMBER";
+
 /// RFC 2544 reserves this range for benchmarks, so no destination has such an address.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// Leaves room for the number within the 63 characters of a DNS label.
@@ -42,7 +45,7 @@ impl InstanceNumber {
     /// The variables that tell the program its number.
     pub fn variables(self) -> Variables {
         [
-            ("INSTANCE_NUMBER", self.0),
+            (NUMBER_VARIABLE, self.0),
             ("SNOWFLAKE_DATACENTER_ID", self.0 % SNOWFLAKE_VALUES),
             (
                 "SNOWFLAKE_WORKER_ID",

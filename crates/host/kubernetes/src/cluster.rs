@@ -12,7 +12,7 @@ use kube::api::{
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
 use kube::{Client, Config, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::pods::Pod;
 
@@ -105,15 +105,10 @@ impl Cluster {
         .map(drop)
     }
 
-    /// Sets one annotation of a Pod.
-    pub(crate) async fn annotate(
-        &self,
-        pod: &Pod,
-        name: &str,
-        value: &str,
-    ) -> Result<(), ClusterError> {
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {name: value}}}));
+    /// Merges `patch` into a Pod.
+    pub(crate) async fn patch(&self, pod: &Pod, patch: Value) -> Result<(), ClusterError> {
         let pods = collection("Pod", &pod.namespace().unwrap_or_default());
+        let patch = Patch::Merge(patch);
 
         self.send(pods.patch(&pod.name_any(), &PatchParams::default(), &patch))
             .await

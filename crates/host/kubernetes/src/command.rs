@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{Cluster, ClusterError, LogStart, REQUEST_TIMEOUT, failed, text};
 use crate::containers::PROGRAM_CONTAINER;
 use crate::manifests::{DesiredState, command_selector, namespace_of};
+use crate::numbers;
 use crate::pods::{self, CommandState};
 use crate::workload::Workload;
 
@@ -37,13 +38,15 @@ impl From<ClusterError> for CommandError {
 pub struct CommandPod {
     /// The host's desired state, with the command as the only workload.
     state: DesiredState,
+    number: Option<u16>,
 }
 
 impl CommandPod {
     /// Prepares the one-off command `workload` to run on the Kubernetes cluster that `state` names. Nothing is created
     /// until the command is run.
-    pub fn new(state: &DesiredState, workload: Workload) -> Self {
+    pub fn new(state: &DesiredState, workload: Workload, number: Option<u16>) -> Self {
         Self {
+            number,
             state: DesiredState {
                 workloads: vec![workload],
                 ..state.clone()
@@ -66,6 +69,8 @@ impl CommandPod {
         for mut object in self.state.objects() {
             if object["kind"] == "Pod" {
                 object["spec"]["activeDeadlineSeconds"] = deadline.as_secs().into();
+                object["metadata"]["annotations"] =
+                    serde_json::json!(self.number.map_or_default(numbers::annotations));
             }
             apply(&cluster, &object).await?;
         }

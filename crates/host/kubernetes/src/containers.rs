@@ -1,16 +1,19 @@
 //! Builds the containers of a Pod.
 
+use std::collections::BTreeSet;
+
 use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::application::paths::{Location, Paths};
+use dujiang_api::application::paths::{Location, Paths, USUAL_SCRATCH};
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT};
 use dujiang_launcher::PROGRAM_UID;
-use dujiang_program::variables::Invocation;
+use dujiang_program::machine::NUMBER_VARIABLE;
 use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
 use serde_json::{Value, json};
 
-use crate::workload::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload, literal};
+use crate::numbers;
+use crate::workload::{IDENTITY_FILE, KEYRING_FILE, PodInvocation, UNITS_FILE, Workload, literal};
 
 /// The port on which gateways connect to a Pod.
 pub(crate) const POD_PORT: u16 = 18_443;
@@ -44,7 +47,7 @@ pub(crate) fn variable_key(name: &str) -> String {
 }
 
 /// Builds the program's container, whose variables come from the Secret named `secret`.
-pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str) -> Value {
+pub(crate) fn program(workload: &Workload, invocation: &PodInvocation, secret: &str) -> Value {
     let template = &workload.template;
     let needs_hooks = workload.process_type == ProcessType::Web && !workload.has_launcher();
     let mut command = vec![literal(&template.command)];
@@ -72,7 +75,14 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
         PROGRAM_UID,
         &command,
     );
-    container["env"] = invocation.env.keys().map(variable).collect();
+    // The kubelet expands only the references to earlier variables.
+    let numbered = invocation.numbered.iter();
+    let composed = invocation.composed.iter();
+    container["env"] = numbered
+        .map(|name| numbers::env_entry(name))
+        .chain(invocation.secret.keys().map(variable))
+        .chain(composed.map(|(name, value)| json!({"name": name, "value": value})))
+        .collect();
     container["volumeMounts"] = mounts.into();
 
     // The sidecar decides whether the program is hung.
@@ -107,9 +117,20 @@ pub(crate) fn program(workload: &Workload, invocation: &Invocation, secret: &str
 
 /// Mounts a part of the volume `tmp` on each scratch directory. Admission allows a Pod no other path.
 fn scratch_mounts(template: &InstanceTemplate) -> impl Iterator<Item = Value> {
+    // Only the image knows its working directory, and its `/var/run` is usually a link to `/run`.
+    let usual = USUAL_SCRATCH
+        .iter()
+        .copied()
+        .filter(|text| text.starts_with('/') && *text != "/var/run" && template.paths.is_some());
     let declared = template.paths.iter().flat_map(Paths::keys);
-    declared.flat_map(|text| Location::parse(text)).zip(0..).map(|(location, index): (_, u32)| {
-        json!({"name": "tmp", "mountPath": location.path, "subPath": format!(".paths/{index}")})
+    let texts = declared.map(String::as_str).chain(usual);
+
+    let dirs: BTreeSet<_> = texts
+        .flat_map(Location::parse)
+        .map(|location| location.path)
+        .collect();
+    dirs.into_iter().zip(0..).map(|(dir, index): (_, u32)| {
+        json!({"name": "tmp", "mountPath": dir, "subPath": format!(".paths/{index}")})
     })
 }
 
@@ -140,8 +161,11 @@ pub(crate) fn sidecar(workload: &Workload, image: &str) -> Value {
     };
 
     let mut container = container("sidecar", image, SIDECAR_UID, &command);
-    container["env"] =
-        json!([{"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())}]);
+    let template = json!({"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())});
+    let number = workload
+        .has_numbers()
+        .then(|| numbers::env_entry(NUMBER_VARIABLE));
+    container["env"] = [template].into_iter().chain(number).collect();
     container["volumeMounts"] = json!([mount("credentials"), mount("settings")]);
     container["resources"] = json!({"limits": {"memory": format!("{SIDECAR_MEMORY_MIB}Mi")}});
 

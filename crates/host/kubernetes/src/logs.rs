@@ -3,13 +3,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dujiang_service::lock;
 use dujiang_service::process::{RateLimit, append_log};
 use futures_util::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use jiff::{SignedDuration, Timestamp};
+use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, LogStart};
+use crate::refusals;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How much of a line is read. It exceeds the length at which the rate limit truncates a line, with a note.
@@ -26,10 +30,43 @@ pub(crate) struct LogSource {
     pub(crate) container: String,
 }
 
-/// Appends a container's log, from the time `since` on, to the file at `path`. Continues across restarts of the
-/// container, until the task is cancelled. The log has the same rate limit as that of a process.
-pub(crate) async fn copy(cluster: Cluster, source: LogSource, path: PathBuf, since: Instant) {
-    let mut copier = Copier::new(path);
+/// The paths that a container's output names as not writable.
+type RefusedWrites = Arc<Mutex<Vec<String>>>;
+
+/// A task that copies a container's log until the value is dropped.
+pub(crate) struct Follower {
+    task: JoinHandle<()>,
+    refused: RefusedWrites,
+}
+
+impl Follower {
+    /// Appends a container's log, from the time `since` on, to the file at `path`. Continues across restarts of the
+    /// container. The log has the same rate limit as that of a process.
+    pub(crate) fn start(
+        cluster: Cluster,
+        source: LogSource,
+        path: PathBuf,
+        since: Instant,
+    ) -> Self {
+        let copier = Copier::new(path);
+        Self {
+            refused: Arc::clone(&copier.refused),
+            task: tokio::spawn(follow(cluster, source, copier, since)),
+        }
+    }
+
+    pub(crate) fn refused_writes(&self) -> Vec<String> {
+        lock(&self.refused).clone()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn follow(cluster: Cluster, source: LogSource, mut copier: Copier, since: Instant) {
     loop {
         // The node's own timestamp is exact, however far the copy lags and whatever this host's clock says.
         let start = match copier.copied_until {
@@ -66,6 +103,7 @@ struct Copier {
     clock: Instant,
     /// The kubelet's timestamp of the last line that was read.
     copied_until: Option<Timestamp>,
+    refused: RefusedWrites,
 }
 
 impl Copier {
@@ -76,6 +114,7 @@ impl Copier {
             limit: RateLimit::new(clock),
             clock,
             copied_until: None,
+            refused: RefusedWrites::default(),
         }
     }
 
@@ -102,6 +141,7 @@ impl Copier {
                 self.clock += Duration::try_from(gap).unwrap_or_default();
                 let logged = self.limit.filter(&[text, b"\n"].concat(), self.clock);
                 append(&self.path, &logged)?;
+                refusals::add_paths(&String::from_utf8_lossy(&logged), &mut lock(&self.refused));
                 self.copied_until = Some(time);
             }
 

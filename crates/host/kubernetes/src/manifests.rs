@@ -10,13 +10,13 @@ use dujiang_api::application::workload::Connector;
 use dujiang_api::datacenter::KubernetesSpec;
 use dujiang_api::net::cidr::Network;
 use dujiang_assignment::{PodQuota, Section};
-use dujiang_program::variables::Invocation;
 use dujiang_types::{HostId, PlatformId, Scope, Secret};
 use serde_json::{Value, json};
 
 use crate::containers::{self, POD_PORT, PRE_STOP_S, SIDECAR_MEMORY_MIB, variable_key};
+use crate::numbers;
 use crate::stateful::{self, Member};
-use crate::workload::Workload;
+use crate::workload::{PodInvocation, Workload};
 
 /// The annotation of a Pod with the UID of its application.
 pub(crate) const APPLICATION_UID_ANNOTATION: &str = "dujiang/application-uid";
@@ -228,7 +228,7 @@ impl DesiredState {
 
         let invocation = workload.pod_invocation().unwrap_or_default();
         let variables = invocation
-            .env
+            .secret
             .iter()
             .map(|(name, value)| (variable_key(name), value));
         let secrets: BTreeMap<String, &String> = workload
@@ -253,6 +253,10 @@ impl DesiredState {
             return objects;
         }
 
+        if workload.has_numbers() {
+            pod["schedulingGates"] = numbers::gates();
+        }
+
         // A later application with the same name and template must not adopt these Pods.
         let annotations = json!({APPLICATION_UID_ANNOTATION: application.metadata.uid});
         let template =
@@ -266,7 +270,7 @@ impl DesiredState {
         objects
     }
 
-    fn pod_spec(&self, workload: &Workload, invocation: &Invocation) -> Value {
+    fn pod_spec(&self, workload: &Workload, invocation: &PodInvocation) -> Value {
         let template = &workload.template;
         let name = self.name_of(workload);
         let secret_volume = |volume: &str, files: &BTreeMap<&str, Secret>| {

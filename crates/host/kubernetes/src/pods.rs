@@ -13,6 +13,7 @@ use crate::containers::{LAUNCHER_CONTAINER, POD_PORT, PROGRAM_CONTAINER};
 use crate::manifests::{
     APPLICATION_UID_ANNOTATION, PROCESS_LABEL, REVISION_LABEL, SINGLETON_LABEL,
 };
+use crate::refusals;
 use crate::workload::SingletonProcess;
 
 const LOG_LINES: usize = 6;
@@ -50,7 +51,7 @@ pub(crate) fn singleton(pod: &Pod) -> Option<SingletonPod> {
 
 /// Whether all containers of the Pod have stopped for good. A node that shuts down leaves its Pods behind, as
 /// `Succeeded` if their containers exit with 0, and as `Failed` otherwise.
-fn has_ended(pod: &Pod) -> bool {
+pub(crate) fn has_ended(pod: &Pod) -> bool {
     let phase = pod
         .status
         .as_ref()
@@ -139,12 +140,10 @@ pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
 
     // A container can exit before its log is copied.
     report.log_tail = cause_of_exit(pod).and_then(last_exit).map(|exit| {
-        let lines: Vec<&str> = exit
-            .message
-            .as_deref()
-            .unwrap_or_default()
-            .lines()
-            .collect();
+        let output = exit.message.as_deref().unwrap_or_default();
+        refusals::add_paths(output, &mut report.refused_writes);
+
+        let lines: Vec<&str> = output.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
     });
 

@@ -10,18 +10,19 @@ use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::protocol::report::InstanceReport;
 use futures_util::future::{OptionFuture, join_all};
 use kube::ResourceExt as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ClusterError, text};
 use crate::command;
 use crate::garbage::remove_outdated;
-use crate::logs::{self, LogSource};
+use crate::logs::{Follower, LogSource};
 use crate::manifests::{
     APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, namespace_of,
 };
+use crate::numbers::{self, Grants};
 use crate::pods::{self, Pod, SingletonPod};
 use crate::probes::{RecentlyReady, Reports, probe, reports_without_cluster};
 use crate::stateful::{Member, would_shrink};
@@ -66,7 +67,7 @@ impl KubernetesRuntime {
             followers: BTreeMap::new(),
             running_since: BTreeMap::new(),
             singletons,
-            tasks: JoinSet::new(),
+            grants: Grants::default(),
         };
 
         Self {
@@ -136,12 +137,12 @@ struct Reconciler {
     applied: Option<(Vec<Value>, Instant)>,
     /// The errors with which Kubernetes rejected objects at the last attempt to apply them, by object name.
     errors: BTreeMap<String, ClusterError>,
-    followers: BTreeMap<LogSource, AbortHandle>,
+    followers: BTreeMap<LogSource, Follower>,
+    grants: Grants,
     /// When each running container of a worker was first seen, by container ID. A worker has no probe, so it counts as
     /// ready once its container has run for a minimum time.
     running_since: BTreeMap<String, Instant>,
     singletons: watch::Sender<BTreeSet<SingletonPod>>,
-    tasks: JoinSet<()>,
 }
 
 impl Reconciler {
@@ -265,15 +266,35 @@ impl Reconciler {
         }
 
         self.follow_logs(&cluster, &instances, &pods);
+        self.grants.retain(&pods);
+        let mut numbered = Vec::new();
+        for (_, pod, workload) in &instances {
+            numbered.push(match pod {
+                Some(pod) => {
+                    self.renew_number(&cluster, state, workload, pod, &pods)
+                        .await
+                }
+                None => false,
+            });
+        }
+
         let running_since = std::mem::take(&mut self.running_since);
         let mut reports = Vec::new();
-        for (name, pod, workload) in instances {
+        for ((name, pod, workload), has_number) in instances.into_iter().zip(numbered) {
             let mut report = match pod {
                 Some(pod) => pods::report(pod, workload.set.revision),
                 None => self.missing_pod(state, workload),
             };
 
             if let Some(pod) = pod {
+                if !has_number {
+                    let pod = pod.name_any();
+                    report.note = format!(
+                        "Pod {pod} waits until a terminating Pod frees its instance number"
+                    );
+                }
+                self.add_refused_writes(pod, &mut report.refused_writes);
+
                 // After a failed update of the Secret, the kubelet would refresh the Pod with the old contents.
                 match self.errors.get(&state.name_of(workload)) {
                     Some(error) => report.settings_failure = Some(error.to_string()),
@@ -300,6 +321,56 @@ impl Reconciler {
         }
 
         Ok(join_all(reports).await.into_iter().collect())
+    }
+
+    /// Lets a waiting Pod start with a free number, and deletes a Pod whose number the host has lost. Returns false if the
+    /// Pod must go on waiting.
+    async fn renew_number(
+        &mut self,
+        cluster: &Cluster,
+        state: &DesiredState,
+        workload: &Workload,
+        pod: &Pod,
+        all: &[Pod],
+    ) -> bool {
+        let Some(placement) = workload.application.status.placement.get(&state.host) else {
+            return true;
+        };
+
+        let result = if numbers::is_revoked(pod, &placement.numbers) {
+            cluster
+                .delete("Pod", &json!({"metadata": pod.metadata}))
+                .await
+        } else if numbers::is_waiting(pod) {
+            let application = pod.labels().get(APPLICATION_LABEL);
+            let siblings = all
+                .iter()
+                .filter(|other| other.labels().get(APPLICATION_LABEL) == application);
+            match self
+                .grants
+                .grant(pod, workload.numbers.clone(), &placement.numbers, siblings)
+            {
+                Some(patch) => cluster.patch(pod, patch).await,
+                None => return false,
+            }
+        } else {
+            Ok(())
+        };
+
+        // The next reconciliation tries again, unless the Pod has vanished.
+        if let Err(error) = result {
+            tracing::warn!(pod = pod.name_any(), %error, "cannot renew the number of a Pod");
+        }
+        true
+    }
+
+    /// Adds the paths that the output of `pod` names as not writable.
+    fn add_refused_writes(&self, pod: &Pod, paths: &mut Vec<String>) {
+        let followers = self.followers.iter();
+        let own = followers.filter(|(source, _)| source.pod == pod.name_any());
+        paths.extend(own.flat_map(|(_, follower)| follower.refused_writes()));
+        paths.sort();
+        paths.dedup();
     }
 
     /// The host's current Pods, oldest first. Starts a watch of the Pods if none is running. If the host has no
@@ -369,12 +440,7 @@ impl Reconciler {
                 };
                 let follower = outdated.remove(&source).unwrap_or_else(|| {
                     let path = self.logs.join(format!("{name}.log"));
-                    self.tasks.spawn(logs::copy(
-                        cluster.clone(),
-                        source.clone(),
-                        path,
-                        self.started_at,
-                    ))
+                    Follower::start(cluster.clone(), source.clone(), path, self.started_at)
                 });
 
                 self.followers.insert(source, follower);
@@ -382,14 +448,8 @@ impl Reconciler {
         }
 
         // A terminating Pod still works, for up to its grace period.
-        for (source, follower) in outdated {
-            if all.iter().any(|pod| pod.name_any() == source.pod) {
-                self.followers.insert(source, follower);
-            } else {
-                follower.abort();
-            }
-        }
-        while self.tasks.try_join_next().is_some() {}
+        outdated.retain(|source, _| all.iter().any(|pod| pod.name_any() == source.pod));
+        self.followers.append(&mut outdated);
     }
 }
 
@@ -421,6 +481,7 @@ async fn refresh_bindings(cluster: &Cluster, pod: &Pod, workload: &Workload) {
         .to_string();
     if pod.annotations().get(BINDINGS_ANNOTATION) != Some(&hash) {
         // After a failure, the next reconciliation tries again.
-        let _ = cluster.annotate(pod, BINDINGS_ANNOTATION, &hash).await;
+        let patch = json!({"metadata": {"annotations": {BINDINGS_ANNOTATION: hash}}});
+        let _ = cluster.patch(pod, patch).await;
     }
 }

@@ -15,6 +15,8 @@ use dujiang_program::variables::{ExpansionError, Invocation, SettingValues, Vari
 use dujiang_types::headers::ENV_SUPERVISED;
 use dujiang_types::{AppId, Secret};
 
+use crate::numbers;
+
 /// The name of the file among [`Workload::credentials`] that holds the application's certificate and private key.
 pub const IDENTITY_FILE: &str = "identity.pem";
 /// The file among [`Workload::credentials`] that holds the passwords of an application that uses the SDK.
@@ -93,6 +95,11 @@ impl Workload {
         is_stateful && self.process_type != ProcessType::Command
     }
 
+    /// Whether the workload's Pods get [instance numbers](crate::numbers).
+    pub(crate) fn has_numbers(&self) -> bool {
+        self.connector() == Connector::Sidecar && self.template.members.is_none()
+    }
+
     /// The arguments and environment variables of the program in a Pod, with references to bindings, configuration and
     /// secrets expanded to their current values. An SDK application's values are not expanded. Empty for a
     /// program with a launcher, whose sidecar expands the values.
@@ -114,6 +121,9 @@ impl Workload {
         let ports = Ports::fixed(&template.services);
         let mut bindings = ports.environment(name, &self.token.0, POD_SETTINGS_DIR);
         bindings.insert("HOME".to_owned(), "/tmp".to_owned());
+        if self.has_numbers() {
+            bindings.extend(numbers::placeholders());
+        }
         if template.bucket.is_some() {
             bindings.extend(ports.bucket_environment(name, &self.bucket_secret.0));
         }
@@ -141,7 +151,7 @@ impl Workload {
 
     /// The program's arguments and variables as they are passed to the kubelet. An argument that changed during
     /// expansion may hold a credential, so it is replaced by a reference to a variable from the Secret.
-    pub(crate) fn pod_invocation(&self) -> Option<Invocation> {
+    pub(crate) fn pod_invocation(&self) -> Option<PodInvocation> {
         let Invocation { mut args, mut env } = self.invocation().ok()?;
         for (index, (arg, original)) in args.iter_mut().zip(&self.template.args).enumerate() {
             if *arg == *original {
@@ -153,11 +163,92 @@ impl Workload {
             }
         }
 
-        Some(Invocation { args, env })
+        Some(PodInvocation::new(args, env))
+    }
+}
+
+/// The arguments and variables of a program, as the kubelet assembles them.
+#[derive(Default)]
+pub(crate) struct PodInvocation {
+    pub(crate) args: Vec<String>,
+    /// The variables that come from the Pod's number.
+    pub(crate) numbered: Vec<String>,
+    /// The variables that come from the workload's Secret.
+    pub(crate) secret: Variables,
+    /// The variables whose value contains the Pod's number, each as references to variables of the other two kinds.
+    pub(crate) composed: Variables,
+}
+
+impl PodInvocation {
+    fn new(args: Vec<String>, env: Variables) -> Self {
+        let placeholders = numbers::placeholders();
+        let mut invocation = Self {
+            args,
+            ..Self::default()
+        };
+
+        for (name, value) in env {
+            if placeholders.get(&name) == Some(&value) {
+                invocation.numbered.push(name);
+            } else if placeholders.values().any(|word| value.contains(word)) {
+                let references = invocation.references(&name, &value, &placeholders);
+                invocation.composed.insert(name, references);
+            } else {
+                invocation.secret.insert(name, value);
+            }
+        }
+        invocation
+    }
+
+    /// Splits the `value` of a variable at its placeholders. The other parts may be secret, so they become variables.
+    fn references(&mut self, name: &str, mut value: &str, placeholders: &Variables) -> String {
+        let mut references = Vec::new();
+        while !value.is_empty() {
+            let found = placeholders.iter().filter_map(|(variable, word)| {
+                let (before, after) = value.split_once(word)?;
+                Some((before, Some(variable), after))
+            });
+            let first = found.min_by_key(|(before, ..)| before.len());
+            let (before, variable, after) = first.unwrap_or((value, None, ""));
+
+            if !before.is_empty() {
+                let part = format!("DUJIANG_PART_{}_{name}", references.len());
+                references.push(format!("$({part})"));
+                self.secret.insert(part, before.to_owned());
+            }
+            references.extend(variable.map(|variable| format!("$({variable})")));
+            value = after;
+        }
+        references.concat()
     }
 }
 
 /// Escapes `$` as `$$`, so that the kubelet does not expand `$(NAME)` in the text.
 pub(crate) fn literal(text: &str) -> String {
     text.replace('$', "$$")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_with_the_number_keeps_its_secret_parts_out_of_the_pod() {
+        let mut env = numbers::placeholders();
+        let url = format!("mq://a:pw@b/?client={}&x", env["INSTANCE_NUMBER"]);
+        env.insert("URL".to_owned(), url);
+
+        let invocation = PodInvocation::new(Vec::new(), env);
+        assert_eq!(invocation.numbered.len(), 3);
+        assert_eq!(
+            invocation.composed["URL"],
+            "$(DUJIANG_PART_0_URL)$(INSTANCE_NUMBER)$(DUJIANG_PART_2_URL)"
+        );
+        assert!(
+            invocation
+                .secret
+                .values()
+                .eq(["mq://a:pw@b/?client=", "&x"])
+        );
+    }
 }

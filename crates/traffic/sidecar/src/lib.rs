@@ -166,7 +166,7 @@ async fn supervise(
         .member_volume
         .map(|volume| MemberSetup::load(&context, template, settings.to_owned(), volume))
         .transpose()?;
-    let number = launch.map_or(Ok(None), sandbox::instance_number)?;
+    let number = sandbox::instance_number(launch)?;
     let machine = sandbox::machine(&context.name, number);
     let sandbox = match launch {
         Some(launch) => sandbox::create(launch, template, setup.as_ref(), machine)?,

@@ -7,7 +7,7 @@ use std::{env, fs, io};
 
 use dujiang_api::application::instances::{InstanceTemplate, UniqueNumbers};
 use dujiang_api::storage::replicated_volume::MOUNT_PATH;
-use dujiang_program::machine::InstanceNumber;
+use dujiang_program::machine::{InstanceNumber, NUMBER_VARIABLE};
 use dujiang_service::files;
 use dujiang_service::sandbox::{
     APP_DIR, Budget, Limits, Machine, Mount, Sandbox, Spec, Support, read_policy,
@@ -20,9 +20,14 @@ use nix::unistd::geteuid;
 use crate::member::MemberSetup;
 use crate::program::{Launch, paths};
 
-/// The number that the control plane has allocated to the instance. `None` outside a host, and while the control plane
-/// has version 0.2.
-pub(crate) fn instance_number(launch: &Launch) -> io::Result<Option<InstanceNumber>> {
+/// The number that the control plane has allocated to the instance. A sidecar without a `launch` runs in a Pod. `None`
+/// with `dujiang app run`, and while the control plane has version 0.2.
+pub(crate) fn instance_number(launch: Option<&Launch>) -> io::Result<Option<InstanceNumber>> {
+    let Some(launch) = launch else {
+        let text = std::env::var(NUMBER_VARIABLE).unwrap_or_default();
+        return Ok(text.parse().ok().map(InstanceNumber));
+    };
+
     let numbers: Option<BTreeMap<PathBuf, u16>> =
         files::read_json(&launch.settings.join(UniqueNumbers::FILE))?;
     Ok(numbers.and_then(|numbers| numbers.get(&launch.workdir).copied().map(InstanceNumber)))

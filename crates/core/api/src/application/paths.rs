@@ -120,6 +120,23 @@ pub fn advice(refused: &[String]) -> String {
     }
 }
 
+/// Like [`advice`], for a program in a Pod, which can map only absolute directories, and only to scratch space.
+pub fn advice_for_pod(refused: &[String]) -> String {
+    let entry = |path: &String| {
+        let path = path
+            .strip_prefix("./")
+            .map_or(path.clone(), |rest| format!("/WORKDIR/{rest}"));
+        format!("{}: scratch", key_for(&path))
+    };
+    let entries: BTreeSet<String> = refused.iter().map(entry).collect();
+
+    format!(
+        "the program cannot write {}; if a restart may discard these files, merge `paths: {{ {} }}` into dujiang.yaml, which hides the image's files there; to keep the files, use a bucket",
+        refused.join(", "),
+        Vec::from_iter(entries).join(", ")
+    )
+}
+
 /// The key of `paths`, in YAML, that makes a refused path writable. A program that writes one file into a directory
 /// usually writes more, so the key is the file's directory unless that directory has other purposes.
 fn key_for(refused: &str) -> String {

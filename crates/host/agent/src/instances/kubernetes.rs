@@ -10,6 +10,7 @@ use dujiang_types::isolation::Isolation;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::command_numbers::CommandNumbers;
 use super::commands::{Preparation, Preparations};
 use super::pod_leases::Lender;
 use super::runtime::Runtime;
@@ -25,6 +26,7 @@ pub(crate) struct Pods {
     /// The connection to the data center's Kubernetes cluster; `None` while the data center has no cluster.
     runtime: Option<KubernetesRuntime>,
     commands: Preparations,
+    command_numbers: CommandNumbers,
     /// The isolation that is reported for every Pod, which depends on whether the cluster enforces network policies.
     isolation: Option<Isolation>,
     /// The reports of the instances that must have no Pod: singletons whose turn has not come, and all instances in
@@ -42,6 +44,7 @@ impl Pods {
             client,
             runtime: None,
             commands: Preparations::new(),
+            command_numbers: CommandNumbers::default(),
             isolation: None,
             refused: BTreeMap::new(),
             singletons: watch::Sender::default(),
@@ -59,6 +62,24 @@ impl Pods {
 
         for name in workload.instance_names() {
             self.refused.insert(name, report.clone());
+        }
+    }
+
+    fn prepare_command(
+        &mut self,
+        view: &HostView<'_>,
+        state: &DesiredState,
+        workload: Workload,
+    ) -> Preparation {
+        let number = self
+            .command_numbers
+            .of(view, &workload, workload.waits_for.is_none());
+        match (workload.waits_for, number) {
+            (Some(dependency), _) => Preparation::Waiting(dependency),
+            (None, Ok(number)) => {
+                Preparation::Pod(Box::new(CommandPod::new(state, workload, number)))
+            }
+            (None, Err(_)) => Preparation::Queued,
         }
     }
 
@@ -92,6 +113,7 @@ impl Runtime for Pods {
         } = view;
         self.refused.clear();
         self.commands.clear();
+        self.command_numbers.begin_pass();
         let Some(cluster) = view.dc.kubernetes.clone() else {
             return self.stop().await;
         };
@@ -134,10 +156,7 @@ impl Runtime for Pods {
         for workload in workloads {
             if workload.process_type == ProcessType::Command {
                 let task = workload.process.clone();
-                let preparation = match workload.waits_for {
-                    Some(dependency) => Preparation::Waiting(dependency),
-                    None => Preparation::Pod(Box::new(CommandPod::new(&state, workload))),
-                };
+                let preparation = self.prepare_command(view, &state, workload);
                 self.commands.insert(task, preparation);
             } else if workload.template.singleton
                 && let Some(dependency) = singleton_obstacle(view, &workload)

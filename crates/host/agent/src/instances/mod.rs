@@ -3,6 +3,7 @@
 //! The [`reconciler`] derives the [`workloads`] from the assignment, and gives each workload to a [`runtime`].
 
 pub(crate) mod cache;
+mod command_numbers;
 pub(crate) mod commands;
 pub(crate) mod dependencies;
 mod dmz_gateway;

@@ -30,6 +30,7 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 
 use self::numbers::NumberFiles;
+use super::command_numbers::CommandNumbers;
 use super::commands::{self, Preparation, Preparations};
 use super::releases::Releases;
 use super::runtime::Runtime;
@@ -137,6 +138,7 @@ pub(crate) struct Processes {
     stopping: BTreeMap<String, Stopping>,
     commands: Preparations,
     numbers: NumberFiles,
+    command_numbers: CommandNumbers,
     /// The directory of the process records. `None` until the agent has begun to stop the instances that an earlier
     /// agent left behind.
     records: Option<PathBuf>,
@@ -156,6 +158,7 @@ impl Processes {
             stopping: BTreeMap::new(),
             commands: Preparations::new(),
             numbers: NumberFiles::default(),
+            command_numbers: CommandNumbers::default(),
             records: None,
             has_written_files: false,
         }
@@ -322,6 +325,23 @@ impl Processes {
             });
         }
     }
+
+    /// Gives a command its number in the application's directory `dir`. Returns false if the command must wait for one.
+    fn number_command(
+        &mut self,
+        view: &HostView<'_>,
+        workload: &Workload,
+        dir: &Path,
+        can_start: bool,
+    ) -> bool {
+        let number = self.command_numbers.of(view, workload, can_start);
+        self.numbers.insert(
+            dir,
+            command_workdir(view, workload),
+            number.unwrap_or_default(),
+        );
+        number.is_ok()
+    }
 }
 
 impl Runtime for Processes {
@@ -331,6 +351,7 @@ impl Runtime for Processes {
         let mut used = Vec::new();
         let mut reservations = BTreeMap::new();
         let earlier_numbers = std::mem::take(&mut self.numbers);
+        self.command_numbers.begin_pass();
         self.has_written_files = true;
         self.waiting.clear();
         self.write_failures.clear();
@@ -357,21 +378,11 @@ impl Runtime for Processes {
                     });
 
             if workload.process_type == ProcessType::Command {
-                let allocated = &placement.numbers.commands;
-                let has_generator = workload.application.spec.snowflake_workers.is_some();
-                // A command that cannot start takes no number from the release command for which it may wait.
-                let candidates =
-                    numbers::for_commands(allocated, has_generator).filter(|_| obstacle.is_none());
-                let has_number = self.numbers.insert_command(
-                    &reservation.dir,
-                    command_workdir(view, workload),
-                    candidates,
-                    &earlier_numbers,
-                );
-                let preparation =
-                    prepare_command(obstacle.clone(), has_number || allocated.is_empty(), || {
-                        attachment.apply(command(view, workload, &reservation))
-                    });
+                let may_start =
+                    self.number_command(view, workload, &reservation.dir, obstacle.is_none());
+                let preparation = prepare_command(obstacle.clone(), may_start, || {
+                    attachment.apply(command(view, workload, &reservation))
+                });
                 self.commands.insert(workload.process.clone(), preparation);
             }
 
