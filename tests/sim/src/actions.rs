@@ -56,7 +56,11 @@ impl World {
             process: self.observe_process(at),
             diverged: matches!(replica.mismatch, Some(Mismatch::Diverged | Mismatch::Ahead)),
             wal_removed: replica.mismatch == Some(Mismatch::Removed),
-            health: ReplicaHealth::default(),
+            health: ReplicaHealth {
+                has_read_leases: true,
+                is_refused_by_upstream: self.is_refused(at),
+                ..ReplicaHealth::default()
+            },
             busy: if promoting {
                 Some(PROMOTE)
             } else {

@@ -3,6 +3,7 @@
 use rand::RngExt;
 
 use crate::event::Event;
+use crate::network::Channel;
 use crate::state::faults::Fault;
 use crate::state::plan::{isolation, random_duration};
 use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_index};
@@ -64,6 +65,9 @@ impl World {
             }
             Fault::PowerOff(dc, duration) => {
                 self.power_off_until[dc] = self.power_off_until[dc].max(self.now + duration);
+                if self.rng.random_bool(0.5) {
+                    (0..DC_COUNT).for_each(|standby| self.reset(dc, standby, duration));
+                }
                 self.power_off(dc);
                 self.later(duration, Event::Fault(Fault::PowerOn(dc)));
             }
@@ -72,6 +76,13 @@ impl World {
             Fault::PowerOn(dc) => self.power_on(dc),
             Fault::Cut(cut, duration) => {
                 self.net.cut(&cut);
+                if cut.channels.contains(&Channel::Replication) && self.rng.random_bool(0.5) {
+                    let between = cut
+                        .links
+                        .iter()
+                        .filter(|(from, to)| from.max(to) < &DC_COUNT);
+                    between.for_each(|&(from, to)| self.reset(from, to, duration));
+                }
                 self.later(duration, Event::Fault(Fault::Reconnect(cut)));
             }
             Fault::Reconnect(cut) => self.net.reconnect(&cut),

@@ -10,8 +10,10 @@ use dujiang_unit::election::{Detached, complete};
 use crate::actions::setting_of;
 use crate::postgres::{Content, RecordKind, Setting};
 use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id};
+use crate::trace::{MS, Micros};
 use crate::world::World;
 
+const READ_LEASE: Micros = dujiang_types::read_lease::DURATION_MS * MS;
 /// Acknowledgements that each unit's clients must receive after healing.
 const SERVED_MIN: u64 = 3;
 
@@ -34,6 +36,7 @@ impl World {
     /// Checks the invariants that the last event can have affected.
     pub fn check(&mut self) {
         for unit in 0..self.unit_count {
+            self.track_read_leases(unit);
             self.check_single_primary(unit);
             self.check_progress(unit);
             if std::mem::take(&mut self.checker.units[unit].touched) {
@@ -47,8 +50,34 @@ impl World {
         }
     }
 
-    /// Checks that at most one database of a unit serves clients. The lease alone must guarantee this, without help
-    /// from the quorum.
+    /// Assumes the worst client, which renews its read lease at every moment at which the sync set could confirm a commit.
+    fn track_read_leases(&mut self, unit: usize) {
+        for dc in 0..DC_COUNT {
+            let db = self.db(ReplicaId { dc, unit });
+            let confirms = |setting: Setting| {
+                let streams = |standby: &Dc| {
+                    let receiver = &self.db(ReplicaId { dc: *standby, unit }).receiver;
+                    receiver
+                        .as_ref()
+                        .is_some_and(|receiver| receiver.from == dc)
+                };
+                setting.list().filter(streams).count() >= usize::from(setting.required_acks)
+            };
+            let can_renew = db.is_primary()
+                && (!db.waits
+                    || confirms(db.file_setting)
+                    || db.senders.values().any(|sender| confirms(sender.setting)));
+
+            let until = &mut self.checker.units[unit].read_leases_until[dc];
+            *until = if can_renew {
+                Micros::MAX
+            } else {
+                (*until).min(self.now + READ_LEASE)
+            };
+        }
+    }
+
+    /// Checks that at most one database of a unit can answer clients, so that no read is stale.
     fn check_single_primary(&mut self, unit: usize) {
         let open = |dc: &Dc| {
             self.db(ReplicaId { dc: *dc, unit }).is_primary()
@@ -69,7 +98,7 @@ impl World {
         }
     }
 
-    /// True if a database accepts clients while its guard is running.
+    /// True if a database can answer clients while its guard is running.
     fn accepts_clients(&self, at: ReplicaId) -> bool {
         let db = self.db(at);
         let excused = self
@@ -79,7 +108,8 @@ impl World {
             .is_some_and(|until| self.now < *until);
         let runs = self.processes.runs(Proc::Postgres(at)) && self.processes.runs(Proc::Guard(at));
 
-        db.is_primary() && db.open && runs && !excused
+        let has_read_lease = self.now < self.checker.units[at.unit].read_leases_until[at.dc];
+        db.is_primary() && db.open && runs && has_read_lease && !excused
     }
 
     /// Checks that no database of the unit accepts clients at the moment when an election ends.

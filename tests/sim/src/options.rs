@@ -114,6 +114,8 @@ impl Scenario {
 pub enum InjectedBug {
     /// The control plane omits the lease margin.
     SkipMargin,
+    /// An election does not wait for the read leases after the standbys have detached.
+    SkipReadLease,
     /// A primary stops waiting for a lost standby before the record says so.
     RelaxBeforeRecording,
     /// Replicas report their replay position as their flush position.
@@ -203,8 +205,15 @@ impl Options {
             timing.probe_ms_max
         };
 
+        let read_lease_wait_ms = if self.has_bug(InjectedBug::SkipReadLease) {
+            0
+        } else {
+            timing.read_lease_wait_ms
+        };
+
         Timing {
             margin_ms,
+            read_lease_wait_ms,
             probe_ms_max,
             ..timing
         }

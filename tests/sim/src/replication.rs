@@ -468,6 +468,34 @@ impl World {
         }
     }
 
+    /// Resets the connections on which `standby` streams from `upstream`, and refuses new connections for `duration`. The
+    /// servers in `upstream` notice nothing.
+    pub(crate) fn reset(&mut self, upstream: Dc, standby: Dc, duration: Micros) {
+        self.refuses_until[upstream][standby] = self.now + duration;
+        for unit in 0..self.unit_count {
+            let at = ReplicaId { dc: standby, unit };
+            let receiver = self.db(at).receiver.as_ref();
+            if let Some(&Receiver { conn, .. }) =
+                receiver.filter(|receiver| receiver.from == upstream)
+            {
+                self.after(MS, Proc::Postgres(at), Event::Hangup { at, conn });
+            }
+        }
+    }
+
+    /// Whether a standby does not stream, and its upstream seems to refuse connections.
+    pub(crate) fn is_refused(&self, at: ReplicaId) -> bool {
+        let db = self.db(at);
+        db.receiver.is_none()
+            && db.upstream.is_some_and(|from| {
+                let source = self.db(ReplicaId { dc: from, ..at });
+                let is_closed = source.process == Process::Down
+                    && self.power[from]
+                    && self.net.passes(Channel::Replication, from, at.dc);
+                is_closed || self.now < self.refuses_until[from][at.dc]
+            })
+    }
+
     /// Closes all replication connections of a server.
     pub fn hang_up_all(&mut self, at: ReplicaId) {
         let db = self.db(at);

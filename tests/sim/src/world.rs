@@ -80,6 +80,9 @@ pub struct World {
     pub power_off_until: [Micros; DC_COUNT],
     /// End of each data center's disk stall.
     pub disk_until: [Micros; DC_COUNT],
+    /// Until when each data center's servers seem to refuse each other data center: its processes were killed, or a
+    /// firewall rejects the packets.
+    pub refuses_until: [[Micros; DC_COUNT]; DC_COUNT],
     databases: Vec<Postgres>,
     clocks: [Clock; DC_COUNT + 1],
     last_id: u64,
@@ -122,6 +125,7 @@ impl World {
             power: [true; DC_COUNT],
             power_off_until: [0; DC_COUNT],
             disk_until: [0; DC_COUNT],
+            refuses_until: [[0; DC_COUNT]; DC_COUNT],
             databases: (0..DC_COUNT * unit_count)
                 .map(|_| Postgres::new())
                 .collect(),

@@ -137,9 +137,12 @@ impl Controller for Units {
 /// restarts its timeouts.
 fn next_check(cluster: &Cluster, cell: &UnitCell, unit: &Unit) -> Duration {
     let timing = Timing::of(unit.status.timing);
-    let lease_age_ms = cluster
-        .now_ms()
-        .saturating_sub(cell.controller_state().last_grant_ms);
+    let (state, now_ms) = (cell.controller_state(), cluster.now_ms());
+    if let Some(left_ms) = state.read_leases_left_ms(&timing, now_ms) {
+        return TICK.min(Duration::from_millis(left_ms + 1));
+    }
+
+    let lease_age_ms = now_ms.saturating_sub(state.last_grant_ms);
     let is_quiet = match unit.status.phase {
         Phase::Initializing => true,
         // `Timing` guarantees that a lease younger than `fresh_ms` outlasts the next check.

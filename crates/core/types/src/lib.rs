@@ -20,6 +20,7 @@ pub mod loss;
 mod metadata;
 mod parse_error;
 pub mod position;
+pub mod read_lease;
 pub mod routing_key;
 pub mod rule;
 pub mod scope;

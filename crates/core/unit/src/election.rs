@@ -58,7 +58,7 @@ fn alternative(shortfall: usize, absent: &BTreeSet<DcId>) -> String {
 
 /// The read quorum of a claim: how many members of the sync set must report, so that at least one of these members
 /// holds every acknowledged commit.
-fn quorum(claim: &Claim) -> usize {
+pub(crate) fn quorum(claim: &Claim) -> usize {
     (claim.set.members.len() + 1).saturating_sub(usize::from(claim.set.required_acks))
 }
 

@@ -1,7 +1,7 @@
 //! Primary leases, and the promises that extend a lease while the control plane is unreachable.
 //!
-//! A new primary may be promoted only when the old primary has certainly stopped, even if the old primary is
-//! unreachable. A primary therefore runs only while it holds a lease:
+//! Unless its [standbys silence it](crate::fencing), an old primary must have stopped before a new primary is promoted, even
+//! if the old primary is unreachable. A primary therefore runs only while it holds a lease:
 //!
 //! 1. The agent requests a lease in each report. The agent counts the lease from the time at which it *sent* the
 //!    report, so the lease expires at the agent no later than at the control plane.

@@ -11,6 +11,7 @@ pub mod controller;
 pub mod damage;
 mod durability;
 pub mod election;
+mod fencing;
 pub mod leadership;
 pub mod lease;
 pub mod path;

@@ -1,6 +1,7 @@
 //! Timeouts and thresholds of the failover state machine, for each [`TimingProfile`].
 
 use dujiang_api::datacenter::TimingProfile;
+use dujiang_types::read_lease;
 
 /// The longest that a guard takes to kill PostgreSQL, in milliseconds.
 pub const KILL_MS_MAX: u64 = 430;
@@ -19,6 +20,8 @@ pub struct Timing {
     /// Extra wait after a lease before a promotion. Covers the guard's time to kill PostgreSQL and 2 % clock
     /// drift.
     pub margin_ms: u64,
+    /// How long an election waits after the sync set has detached: one read lease, and its clock's drift.
+    pub read_lease_wait_ms: u64,
     /// The age at which an agent's report is stale. This age must be shorter than the lease. Otherwise a standby that
     /// was lost together with the home would still count as available.
     pub fresh_ms: u64,
@@ -57,6 +60,7 @@ impl Timing {
         lease_ms: 2_500,
         renew_ms: 500,
         margin_ms: 500,
+        read_lease_wait_ms: read_lease::DURATION_MS + read_lease::DURATION_MS / DRIFT + 2,
         fresh_ms: 1_500,
         probe_ms_max: 9_000,
         drain_ms_max: 2_000,

@@ -95,6 +95,8 @@ pub struct ControllerState {
     promoting_ms: Option<u64>,
     /// Since when the home has had a fault that a move would remedy.
     pub(crate) fault_since_ms: Option<u64>,
+    /// When this controller first saw that the home's sync set had detached for the current election.
+    pub(crate) detached_ms: Option<u64>,
 }
 
 impl ControllerState {
@@ -115,6 +117,7 @@ impl ControllerState {
             failed_promotions: 0,
             promoting_ms: None,
             fault_since_ms: None,
+            detached_ms: None,
         }
     }
 
@@ -126,6 +129,11 @@ impl ControllerState {
             previous_leader: Some(previous),
             ..Self::new(now_ms)
         }
+    }
+
+    /// The milliseconds until the read leases on the former primary of an election have expired, while those are awaited.
+    pub fn read_leases_left_ms(&self, timing: &Timing, now_ms: u64) -> Option<u64> {
+        (self.detached_ms? + timing.read_lease_wait_ms).checked_sub(now_ms)
     }
 
     /// The latest time at which `home` may have been granted a lease.
@@ -173,6 +181,7 @@ impl ControllerState {
 
             self.phase_of = Some(phase);
             self.phase_since_ms = now_ms;
+            self.detached_ms = None;
         }
 
         if let Some(report) = view.fresh(&status.home)
@@ -388,10 +397,16 @@ impl View<'_> {
     }
 
     /// Returns the evidence, in words, that the home can no longer acknowledge commits: its agent reports the primary
-    /// as stopped, or its lease and the safety margin have both passed. The winner of an election is not promoted while
+    /// as stopped, its lease and the safety margin have both passed, or its [standbys have left](crate::fencing). The winner of an election is not promoted while
     /// the result is `None`.
     pub(crate) fn fenced(&self, memory: &ControllerState) -> Option<&'static str> {
+        let is_silenced = memory.detached_ms.is_some()
+            && memory
+                .read_leases_left_ms(self.timing, self.now_ms)
+                .is_none();
         self.stopped(memory, self.timing.margin_ms)
+            .or(is_silenced
+                .then_some("its standbys have detached, and its read leases have expired"))
     }
 
     /// Like [`Self::fenced`], but without waiting for the safety margin after the lease. This weaker evidence is enough

@@ -191,16 +191,7 @@ BEGIN
 END
 $$;
 
--- Returns the current snapshot, once the sync set has every commit that is visible in it and has an origin. `proven` is an earlier
--- result. It does not wait for a commit that PostgreSQL still hides. Call it in a transaction of its own.
-CREATE FUNCTION dujiang.replicated_snapshot(proven text) RETURNS text LANGUAGE plpgsql AS $$
-BEGIN
-    -- It follows every read, so the case without a new commit changes neither role nor settings.
-    RETURN CASE WHEN pg_catalog.texteq(pg_catalog.pg_current_snapshot()::pg_catalog.text, proven) THEN proven
-        ELSE dujiang.prove_commits_since(proven::pg_catalog.pg_snapshot) END;
-END
-$$;
-
+-- The part of `replicated_snapshot` that needs privileges.
 CREATE FUNCTION dujiang.prove_commits_since(proven pg_snapshot) RETURNS text LANGUAGE plpgsql SECURITY DEFINER
     SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE
@@ -239,4 +230,4 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.track_commits, dujiang.before_commit,
-    dujiang.after_commit, dujiang.replicated_snapshot, dujiang.prove_commits_since, dujiang.is_replicated TO PUBLIC;
+    dujiang.after_commit, dujiang.prove_commits_since, dujiang.is_replicated TO PUBLIC;

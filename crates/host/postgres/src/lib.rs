@@ -62,6 +62,7 @@ pub use programs::installation::Installation;
 pub use replica::Replica;
 pub use replication::standby::{WalCompatibility, upstream_version};
 pub use rewind::Rewind;
+pub use server::changes::wait_for_refusal;
 pub use server::postmaster::PostmasterWatch;
 pub use space::{SpaceLimits, SpaceStatus};
 pub use statistics::inspection::Inspection;

@@ -29,6 +29,15 @@ use crate::sql::{Endpoint, Session};
 
 pub(crate) const RELOAD: &str = "SELECT pg_reload_conf()";
 
+/// What the last observation of a replica leaves to watch.
+#[derive(Debug, Default)]
+pub(crate) struct Watched {
+    /// The process IDs of the WAL senders, or of the WAL receiver, that were streaming.
+    pub(crate) streams: Vec<i32>,
+    /// The WAL segment that gets the next record, and the time at which the observation began.
+    pub(crate) segment: Option<(PathBuf, SystemTime)>,
+}
+
 /// One PostgreSQL replica of a unit. Every action can be interrupted and repeated.
 #[derive(Debug)]
 pub struct Replica {
@@ -89,6 +98,9 @@ pub struct Replica {
     /// The sync set that is the only valid row of `dujiang.sync_sets`; `None` during a change of the set. The lock is
     /// held while the fence is written.
     pub(crate) fenced_set: tokio::sync::Mutex<Option<SyncSet>>,
+    /// The last epoch in which this replica, as the primary, was found to enforce read leases.
+    pub(crate) read_leases: Mutex<Option<Epoch>>,
+    pub(crate) watched: Mutex<Watched>,
     pub(crate) stats_session: tokio::sync::Mutex<Option<StatsSession>>,
     pub(crate) metrics_session: tokio::sync::Mutex<Option<MetricsSession>>,
 }
@@ -133,6 +145,8 @@ impl Replica {
             probe: tokio::sync::Mutex::new(None),
             checker: tokio::sync::Mutex::new(None),
             fenced_set: tokio::sync::Mutex::new(None),
+            read_leases: Mutex::default(),
+            watched: Mutex::default(),
             stats_session: tokio::sync::Mutex::new(None),
             metrics_session: tokio::sync::Mutex::new(None),
         };

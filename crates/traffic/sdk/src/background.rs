@@ -14,6 +14,7 @@ use crate::context::LayerState;
 use crate::failure::Failure;
 use crate::migrate::{MigrationError, migrate};
 use crate::session::{BoundStatement, Session};
+use crate::snapshot::IN_BACKGROUND;
 use crate::units::Unit;
 use crate::{housekeeping, relay};
 
@@ -76,7 +77,7 @@ pub(crate) async fn supervise<A: Application>(
                     Arc::clone(&unit),
                     moved_here.contains(unit.name()),
                 );
-                (unit, tasks.spawn(serving))
+                (unit, tasks.spawn(IN_BACKGROUND.scope((), serving)))
             });
         }
 

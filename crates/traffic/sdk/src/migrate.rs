@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
 use crate::session::{BoundStatement, Ending, Session};
-use crate::snapshot::EMPTY_SNAPSHOT;
+use crate::snapshot::Check;
 
 /// A schema migration. Its SHA-256 checksum is stored when it is applied, so it must never be edited afterwards.
 #[derive(Debug, Clone, Copy)]
@@ -118,7 +118,9 @@ pub(crate) async fn migrate(
     }
 
     let warnings = session.warnings();
-    let (commit, replicated) = session.end(Ending::CommitWrite, EMPTY_SNAPSHOT).await;
+    let (commit, replicated) = session
+        .end(Ending::CommitWrite, &Check::from_scratch())
+        .await;
     commit.map_err(Failure::at_commit)?;
     replicated.map_err(Failure::unreplicated)?;
     if session.warnings() != warnings {

@@ -290,7 +290,7 @@ impl Pool {
         Self {
             sessions,
             limiter,
-            snapshot: ProvenSnapshot::default(),
+            snapshot: ProvenSnapshot::new(entry.role == entry.application),
         }
     }
 

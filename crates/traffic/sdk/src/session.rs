@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_pki::postgres::{Connection, Tls};
 use dujiang_service::lock;
+use dujiang_types::read_lease::{HOLDER_MARK, renewal_sql};
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -16,6 +17,8 @@ use tokio::task::JoinHandle;
 use tokio_postgres::error::Severity;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessage, Statement};
+
+use crate::snapshot::Check;
 
 /// Prepares the statements of the fence and the commit proof. They are prepared in SQL, so that they can share one
 /// message and its response with `BEGIN` or `COMMIT`.
@@ -110,24 +113,35 @@ impl Session {
     }
 
     /// Ends the transaction, and in the same round trip proves that everything it could have read or written is
-    /// replicated. `proven` is the last proven snapshot.
+    /// replicated. If `check` asks for it, also commits a record, which renews the read lease.
     ///
     /// Returns two results: the result of the COMMIT or ROLLBACK, and the result of the proof with the new proven
     /// snapshot. The second result is meaningless if the first is an error.
     pub(crate) async fn end(
         &self,
         ending: Ending,
-        proven: &str,
+        check: &Check,
     ) -> (Result<(), Error>, Result<String, Error>) {
-        let (statements, count_to_end) = match ending {
-            Ending::CommitWrite => (
-                "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit",
-                2,
-            ),
-            Ending::CommitRead => ("COMMIT", 1),
-            Ending::Rollback => ("ROLLBACK", 1),
+        const COMMIT: &str = "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit";
+        // A loss report omits the transactions with the lease's own message, so a write has another one.
+        const RECORD: &str = "SELECT pg_catalog.pg_logical_emit_message(true, 'dujiang', '')";
+
+        let renews = check.renewal_ms.is_some();
+        let renewal = || {
+            if renews {
+                format!("; BEGIN; {}; {COMMIT}", renewal_sql())
+            } else {
+                String::new()
+            }
         };
-        let sql = format!("{statements}; EXECUTE dujiang_prove_visible('{proven}')");
+        let (statements, count_to_end) = match ending {
+            Ending::CommitWrite if renews => (format!("{RECORD}; {COMMIT}"), 3),
+            Ending::CommitWrite => (COMMIT.to_owned(), 2),
+            Ending::CommitRead => (format!("COMMIT{}", renewal()), 1),
+            Ending::Rollback => (format!("ROLLBACK{}", renewal()), 1),
+        };
+        let proven = &check.proven;
+        let sql = format!("{statements}; EXECUTE dujiang_prove_visible('{HOLDER_MARK}{proven}')");
 
         let mut completed = 0_usize;
         let exchange = async {
@@ -149,7 +163,7 @@ impl Session {
 
         let result = exchange.await;
         if completed < count_to_end {
-            (result.map(drop), Ok(proven.to_owned()))
+            (result.map(drop), Ok(proven.clone()))
         } else {
             (Ok(()), result)
         }

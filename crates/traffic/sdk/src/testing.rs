@@ -101,7 +101,10 @@ pub async fn gateway_stream(address: SocketAddr) -> TlsStream<TcpStream> {
 
 /// The SQL that creates the fence, as the agent installs it: the check inside a unit's database that rejects
 /// transactions of any epoch but the current one.
-const FENCE: &str = include_str!("../../../host/postgres/src/fence.sql");
+const FENCE: &str = concat!(
+    include_str!("../../../host/postgres/src/fence.sql"),
+    include_str!("../../../host/postgres/src/replicated_snapshot.sql")
+);
 
 const CONFIGURATION: &str = "
 listen_addresses = '127.0.0.1'

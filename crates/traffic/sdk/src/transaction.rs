@@ -313,8 +313,8 @@ impl Transaction {
             Mode::Read => Ending::CommitRead,
             Mode::Write => Ending::CommitWrite,
         };
-        let proven = self.snapshot.get(self.epoch);
-        let commit = session.end(ending, &proven);
+        let check = self.snapshot.begin_check(self.epoch);
+        let commit = session.end(ending, &check);
 
         let exchange = async { tokio::join!(session.pipeline(&statements, last), commit) };
         let start = Instant::now();
@@ -355,7 +355,7 @@ impl Transaction {
         }
 
         let snapshot = replicated.map_err(Failure::unreplicated)?;
-        self.snapshot.set(self.epoch, snapshot);
+        self.snapshot.finish_check(self.epoch, &check, snapshot);
 
         // The session goes back to the pool.
         self.session = None;
@@ -372,8 +372,8 @@ impl Transaction {
     /// Rolls back and returns the session to the pool. Fails unless every commit that the transaction could have read
     /// is proven to be replicated.
     pub(crate) async fn rollback(mut self) -> Result<(), Failure> {
-        let proven = self.snapshot.get(self.epoch);
-        let rollback = self.session()?.end(Ending::Rollback, &proven);
+        let check = self.snapshot.begin_check(self.epoch);
+        let rollback = self.session()?.end(Ending::Rollback, &check);
         let result = tokio::time::timeout(BODY_TIMEOUT, rollback).await;
         let Ok((Ok(()), Ok(snapshot))) = result else {
             return Err(Failure::unavailable(
@@ -382,7 +382,7 @@ impl Transaction {
             ));
         };
 
-        self.snapshot.set(self.epoch, snapshot);
+        self.snapshot.finish_check(self.epoch, &check, snapshot);
         self.session = None;
         Ok(())
     }

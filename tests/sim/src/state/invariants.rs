@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_types::{Epoch, Position};
 
 use crate::state::liveness::Liveness;
-use crate::topology::{Dc, ReplicaId};
+use crate::topology::{DC_COUNT, Dc, ReplicaId};
 use crate::trace::Micros;
 
 #[derive(Debug, Default)]
@@ -20,6 +20,8 @@ pub(crate) struct UnitCheck {
     pub(crate) promotions: BTreeMap<u64, u32>,
     /// Positions reported by detached replicas.
     pub(crate) final_positions: BTreeMap<Dc, (Epoch, Position)>,
+    /// Until when a client of each data center's server may hold a read lease. The maximum while a client can renew one.
+    pub(crate) read_leases_until: [Micros; DC_COUNT],
     /// Whether a WAL of the unit has changed since the last check.
     pub(crate) touched: bool,
     /// Whether an input of elections has changed since the last check.

@@ -52,6 +52,15 @@ fn detects_skipped_lease_margin() {
 }
 
 #[test]
+fn detects_skipped_read_lease() {
+    assert_detected(
+        InjectedBug::SkipReadLease,
+        Scenario::Partitions,
+        SINGLE_PRIMARY,
+    );
+}
+
+#[test]
 fn detects_unrecorded_relaxation() {
     // Split brain is possible because a resumed machine runs briefly before its guard acts, and an
     // asynchronous primary can then acknowledge.

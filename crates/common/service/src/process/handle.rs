@@ -402,6 +402,26 @@ impl Process {
     }
 }
 
+/// Returns when the process `pid`, which is no child of this process, has exited.
+pub async fn exit_of(pid: i32) {
+    let Some(id) = rustix::process::Pid::from_raw(pid) else {
+        return;
+    };
+
+    #[expect(
+        deprecated,
+        reason = "the replacement is unsafe, and OwnedFd already meets its requirement"
+    )]
+    let watched = pidfd_open(id, PidfdFlags::NONBLOCK)
+        .ok()
+        .and_then(|fd| AsyncFd::new(fd).ok());
+    if let Some(fd) = watched {
+        wait_for(&fd).await;
+    } else if let Ok(stat) = proc::stat(pid) {
+        poll_until_exit(id, stat.start_ticks).await;
+    }
+}
+
 /// Waits for a process to exit without a pidfd. `start_ticks` tells the process from a later process with the same ID.
 async fn poll_until_exit(pid: rustix::process::Pid, start_ticks: u64) -> Exit {
     let unknown = Exit {

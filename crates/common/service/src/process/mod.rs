@@ -13,7 +13,7 @@ mod supervisor;
 pub use activity::{children_of, is_stopped};
 pub use crash_loop::Exits;
 pub use exception::last_exception;
-pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
+pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec, exit_of};
 pub(crate) use handle::{ISOLATION_EXTENSION, REFUSALS_EXTENSION};
 pub use log::{append_log, remove_log, rotate, tail};
 pub use output::{LimitedLog, OutputRelay};

@@ -32,6 +32,10 @@ pub struct ReplicaHealth {
     /// Whether the replica is a primary whose commits have waited for a standby for at least 8 seconds. The stall ends
     /// when commits have been acknowledged again for 2 seconds.
     pub commits_stalled: bool,
+    /// Whether the replica is a primary whose clients pass reads on only while the sync set confirms commits.
+    pub has_read_leases: bool,
+    /// Whether the replica is a standby whose upstream has ended the replication, and has refused a new connection.
+    pub is_refused_by_upstream: bool,
     /// The number of rebuilds of this replica that have completed in the last hour.
     pub recent_rebuilds: usize,
     /// The old data directory that the replica's last rebuild has set aside, if any.

@@ -3,11 +3,11 @@
 //! The controller cannot distinguish a dead primary from an unreachable primary. A failover must nevertheless neither
 //! create a second primary nor lose an acknowledged commit. The steps are:
 //!
-//! 1. **Detect** ([`lost_home`]). The home reports that its primary has stopped. Or the home's lease has expired, no
-//!    replica has promised to extend the lease, and the reachable standbys can prove that nothing would be lost.
+//! 1. **Detect** ([`lost_home`]). The home reports that its primary has stopped. Or the home's lease has expired or
+//!    its server [refuses the standbys](crate::fencing), no replica has promised to extend the lease, and the reachable standbys can prove that nothing would be lost.
 //! 2. **Begin the election.** The epoch rises, and the phase becomes `Electing`. Each agent stops streaming and reports
 //!    its final WAL position.
-//! 3. **Elect** ([`elect`]). When the old primary has certainly stopped, the controller chooses a replica that provably
+//! 3. **Elect** ([`elect`]). When the old primary can answer nobody, the controller chooses a replica that provably
 //!    holds every acknowledged commit (see [`crate::election`]).
 //! 4. **Promote.** The module `promotion` makes the winner serve. If the promotion fails, another election begins.
 //!
@@ -42,6 +42,7 @@ use super::promotion::{Proof, claims_to_prove, promote, promote_patiently};
 use super::restored::{UNKNOWN_EPOCH, skips_unknown_epochs};
 use super::{mismatch, unverified};
 use crate::election::{Detached, Unproven, complete, winner};
+use crate::fencing;
 use crate::path::HostPath;
 use crate::safety::{Rule, RuleViolation, flapping, may_take_over, reject};
 use crate::view::{ControllerState, View, surely_not_primary};
@@ -339,7 +340,9 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
         ));
     }
 
-    let reason = view.lapsed(memory)?;
+    let refuses =
+        || fencing::home_refuses_standbys(view).then_some("its database refuses connections");
+    let reason = view.lapsed(memory).or_else(refuses)?;
     if view.promised_ms() > 0 {
         return Some(blocked(
             Rule::OneHome,

@@ -58,6 +58,7 @@ pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};
 
 use crate::durability::set_replication_condition;
+use crate::fencing;
 use change::{change_within_phase, keep};
 use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
 use moves::{begin_move, seal};
@@ -71,6 +72,9 @@ use sync_set::{reconfigure, release_host};
 /// caller keeps between calls.
 pub fn decide(view: &View, memory: &mut ControllerState) -> Decision {
     memory.observe(view);
+    if view.unit.status.phase == Phase::Electing && fencing::standbys_have_detached(view) {
+        memory.detached_ms.get_or_insert(view.now_ms);
+    }
     let relocation = relocation::track(view, memory);
 
     let mut decision = transition(view, memory, relocation);

@@ -65,15 +65,18 @@ pub(super) fn promote(
     let planned = matches!(before.phase, Phase::Sealing { .. });
     let members = match view.unit.spec.durability {
         Durability::Asynchronous => BTreeSet::new(),
-        Durability::Synchronous => view
-            .unit
-            .spec
-            .replicas
-            .iter()
-            .filter(|dc| may_acknowledge(&view.unit.spec, &before, to, dc))
-            .filter(|dc| will_follow(view, dc) || (planned && **dc == from))
-            .cloned()
-            .collect(),
+        Durability::Synchronous => {
+            let others = view.unit.spec.replicas.iter().filter(|dc| *dc != to);
+            let (preferred, near): (BTreeSet<DcId>, _) = others
+                .filter(|dc| will_follow(view, dc) || (planned && **dc == from))
+                .cloned()
+                .partition(|dc| may_acknowledge(&view.unit.spec, &before, to, dc));
+            // A former home in the other region must be rewound first, which held requests should not wait for.
+            let has_lost_region = preferred.is_empty()
+                && before.phase == Phase::Electing
+                && may_acknowledge(&view.unit.spec, &before, to, &from);
+            if has_lost_region { near } else { preferred }
+        }
     };
 
     let mut claims = match proof {
@@ -113,7 +116,7 @@ pub(super) fn promote(
         home: to.clone(),
         phase,
         claims,
-        // The former primary has stopped, so no lease of a longer duration is in use, and any profile is safe.
+        // The former primary is fenced, so no lease of a longer duration matters, and any profile is safe.
         timing: view.context.timing,
         forced: None,
         last_failover,

@@ -6,6 +6,7 @@
 use dujiang_api::unit::SyncSet;
 use dujiang_service::lock;
 use dujiang_types::Epoch;
+use dujiang_types::read_lease::MESSAGE_PREFIX;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -29,6 +30,8 @@ const READ_UNPRIVILEGED: &str = "
         SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ BEGIN RETURN QUERY EXECUTE statement; END $$;
     REVOKE ALL ON FUNCTION dujiang.read_unprivileged FROM PUBLIC;
     ALTER FUNCTION dujiang.read_unprivileged OWNER TO dujiang_reader;";
+
+const REPLICATED_SNAPSHOT: &str = include_str!("../replicated_snapshot.sql");
 
 /// SQL expression: digest of the definitions, owners and privileges of the fence's objects.
 const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nspacl,
@@ -273,6 +276,37 @@ impl Replica {
         session.rows("recreate the fence", &repair).await.map(drop)
     }
 
+    /// Makes sure that the intact schema of this primary of `epoch` protects the reads of clients without a read lease. The
+    /// schema of version 0.2 does not, and is changed in place, because sidecars call the function by its OID.
+    pub(crate) async fn require_read_leases(
+        &self,
+        session: &Session,
+        epoch: Epoch,
+    ) -> Result<(), PostgresError> {
+        if *lock(&self.read_leases) == Some(epoch) {
+            return Ok(());
+        }
+
+        let is_current = format!(
+            "SELECT FROM pg_proc WHERE oid = 'dujiang.replicated_snapshot'::regproc AND strpos(prosrc, '{MESSAGE_PREFIX}') > 0"
+        );
+        if !session
+            .exists("examine the commit proof", &is_current)
+            .await?
+        {
+            let upgrade = [
+                REPLICATED_SNAPSHOT,
+                &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST),
+            ];
+            session
+                .rows("upgrade the commit proof", &upgrade.concat())
+                .await?;
+        }
+
+        *lock(&self.read_leases) = Some(epoch);
+        Ok(())
+    }
+
     /// Verifies and repairs the fence of a primary, unless the agent is changing it at this moment.
     pub(crate) async fn repair_fence(&self, session: &Session) -> Result<(), PostgresError> {
         let Ok(fenced_set) = self.fenced_set.try_lock() else {
@@ -285,6 +319,7 @@ impl Replica {
         };
 
         self.repair_schema(session, epoch, set).await?;
+        self.require_read_leases(session, epoch).await?;
         if fenced_set.as_ref() != Some(set) {
             return Ok(());
         }
@@ -421,6 +456,7 @@ pub(crate) async fn is_schema_intact(session: &Session) -> Result<bool, Postgres
 fn objects_sql() -> String {
     [
         include_str!("../fence.sql"),
+        REPLICATED_SNAPSHOT,
         include_str!("custom_settings.sql"),
         include_str!("read_only.sql"),
         logged_tables::TRIGGER,

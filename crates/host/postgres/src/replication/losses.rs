@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_types::loss::{LossManifest, LostCommit, Row};
+use dujiang_types::read_lease::MESSAGE_PREFIX;
 use dujiang_types::validation::join;
 use dujiang_types::{Lsn, Position};
 use serde::Deserialize;
@@ -143,7 +144,7 @@ impl Replica {
         {
             if until > from {
                 commits.parse(&self.dump("Transaction", timeline, from, until).await?);
-                for manager in ["Heap", "Heap2"] {
+                for manager in ["Heap", "Heap2", "LogicalMessage"] {
                     commits.parse_changes(&self.dump(manager, timeline, from, until).await?);
                 }
                 from = until;
@@ -228,6 +229,13 @@ impl Commits {
             if let Some(xid) = self.ids.get(&id) {
                 self.changes.entry(*xid).or_default().insert(filenode);
             }
+        }
+
+        // The renewal of a read lease is known to have changed nothing, not even before the fork.
+        let renewal = format!("prefix \"{MESSAGE_PREFIX}\"");
+        let renewals = text.lines().filter(|line| line.contains(&renewal));
+        for xid in renewals.filter_map(transaction_id) {
+            self.changes.entry(xid).or_default();
         }
 
         self.changes_truncated |= text.lines().count() >= COMMITS_MAX;
@@ -522,6 +530,10 @@ tx: 752, desc: INSERT off 2, blkref #0: rel 1663/5/2 blk 0",
             tables: ["filenode 3", "public.t"].map(str::to_owned).into(),
             has_rows: false,
         };
+        assert_eq!(commits.describe(&names), std::slice::from_ref(&expected));
+
+        commits.parse("tx: 753, lsn: 0/01A2B6C8, desc: COMMIT 2026-01-01 10:00:03.000000 UTC");
+        commits.parse_changes("tx: 753, lsn: 0/01A2B690, desc: MESSAGE transactional, prefix \"dujiang.lease\"; payload (0 bytes): ");
         assert_eq!(commits.describe(&names), [expected]);
     }
 }

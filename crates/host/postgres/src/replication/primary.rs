@@ -126,6 +126,7 @@ impl Replica {
 
         let mut fenced_set = self.fenced_set.lock().await;
         self.repair_schema(&session, epoch, set).await?;
+        self.require_read_leases(&session, epoch).await?;
         let record = unproven.map(|unproven| self.record_promotion_sql(unproven));
         let fence = record.unwrap_or_default() + &self.fence_sql(epoch, set);
         session.rows("write the fence", &fence).await?;

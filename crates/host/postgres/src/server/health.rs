@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::time::SystemTime;
 
 use dujiang_api::postgres::health::{ReplayMode, ReplicaHealth};
 use dujiang_service::clock::boottime_ms;
@@ -23,7 +24,11 @@ impl Replica {
     /// Observes PostgreSQL like [`Replica::observe`], and checks the result against earlier observations for damage. A
     /// standby that has lost WAL is reported without a position. Updates [`Replica::health`].
     pub async fn inspect(&self) -> Result<Process, PostgresError> {
+        let began_at = SystemTime::now();
         let process = self.record_observation(self.observe().await?);
+        if let Process::Primary { position, .. } | Process::Standby { position, .. } = process {
+            self.watch_wal(position, began_at);
+        }
 
         // Observations are frequent during a move or a failover, which is when replay must not wait.
         if let Process::Standby { streaming, .. } = process
@@ -89,6 +94,9 @@ impl Replica {
             } else {
                 None
             },
+            has_read_leases: state.open
+                && state.primary_epoch.is_some()
+                && state.primary_epoch == *lock(&self.read_leases),
             remedy: None,
             timeline: monitor.detector.flushed().timeline,
             replay: monitor.replay,
@@ -99,6 +107,7 @@ impl Replica {
             // These change between observations, so the agent adds them when it reports.
             repair: None,
             commits_stalled: false,
+            is_refused_by_upstream: false,
             size_limit_reached: false,
             write_restriction: None,
             inherited_write_restriction: false,

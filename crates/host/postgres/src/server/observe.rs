@@ -38,7 +38,7 @@ const OBSERVE: &str = "SELECT pg_is_in_recovery() AS is_standby, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END AS segment, \
     pg_last_wal_receive_lsn() AS received, pg_last_wal_replay_lsn() AS replayed, \
     startup_waits_for, receivers, \
-    (SELECT status = 'streaming' FROM pg_stat_wal_receiver) IS TRUE AS is_streaming, \
+    (SELECT pid FROM pg_stat_wal_receiver WHERE status = 'streaming') AS streaming_receiver, \
     current_setting('synchronous_standby_names') AS sync_names, current_setting('primary_conninfo') AS primary_conninfo, \
     current_setting('primary_slot_name') AS primary_slot_name, \
     (SELECT coalesce(sum(checksum_failures), 0) FROM pg_stat_database) AS checksum_failures, \
@@ -63,7 +63,8 @@ struct Observation {
     /// The wait event of the process that replays WAL.
     startup_waits_for: Option<String>,
     receivers: u32,
-    is_streaming: bool,
+    /// The process ID of the WAL receiver, if it is streaming.
+    streaming_receiver: Option<i32>,
     sync_names: String,
     primary_conninfo: String,
     primary_slot_name: String,
@@ -93,13 +94,14 @@ impl Observation {
 
 /// A query on a primary for each standby's name, streaming state, flushed position and lag. A standby that reports more
 /// WAL flushed than was sent to it has diverged, and does not count as streaming.
-const STANDBYS: &str = "SELECT application_name, (state = 'streaming' AND flush_lsn <= sent_lsn) IS TRUE AS is_streaming, flush_lsn, \
+const STANDBYS: &str = "SELECT pid, application_name, (state = 'streaming' AND flush_lsn <= sent_lsn) IS TRUE AS is_streaming, flush_lsn, \
     greatest(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), flush_lsn), 0)::bigint AS lag_bytes \
     FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
 
 /// A row of [`STANDBYS`].
 #[derive(Deserialize)]
 struct Sender {
+    pid: i32,
     application_name: Option<String>,
     is_streaming: bool,
     flush_lsn: Lsn,
@@ -209,6 +211,7 @@ impl Replica {
     fn standby(&self, row: &Observation) -> Result<Process, PostgresError> {
         let (received, replayed) = (row.received, row.replayed);
         let receiving = row.receivers != 0;
+        lock(&self.watched).streams = Vec::from_iter(row.streaming_receiver);
 
         // The end of WAL is known if more was received than replayed. Otherwise more may be on disk until
         // replay becomes idle.
@@ -234,7 +237,7 @@ impl Replica {
         Ok(Process::Standby {
             upstream: self.state().upstream.map(|upstream| upstream.dc),
             receiving,
-            streaming: row.is_streaming,
+            streaming: row.streaming_receiver.is_some(),
             position,
             replayed,
         })
@@ -264,12 +267,16 @@ impl Replica {
             self.files.drift().record(FENCE, "changed epoch");
         }
 
+        let senders = senders(session).await?;
+        let streaming = senders.iter().filter(|sender| sender.is_streaming);
+        lock(&self.watched).streams = streaming.map(|sender| sender.pid).collect();
+
         Ok(Process::Primary {
             epoch,
             open: state.open,
             applied,
             confirmed: None,
-            standbys: standbys(session).await?,
+            standbys: by_name(senders),
             position,
             healthy: false,
         })
@@ -322,10 +329,17 @@ impl Replica {
 pub(crate) async fn standbys(
     session: &Session,
 ) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
-    let senders: Vec<Sender> = session
+    senders(session).await.map(by_name)
+}
+
+async fn senders(session: &Session) -> Result<Vec<Sender>, PostgresError> {
+    session
         .prepared_rows("list the standbys", STANDBYS)
         .await?
-        .all()?;
+        .all()
+}
+
+fn by_name(senders: Vec<Sender>) -> BTreeMap<DcId, StandbyReport> {
     let parse = |sender: Sender| {
         let report = StandbyReport {
             streaming: sender.is_streaming,
@@ -336,7 +350,7 @@ pub(crate) async fn standbys(
         Some((sender.application_name?.parse::<DcId>().ok()?, report))
     };
 
-    Ok(senders.into_iter().filter_map(parse).collect())
+    senders.into_iter().filter_map(parse).collect()
 }
 
 /// The contents of PostgreSQL's control file, as printed by `pg_controldata`: the cluster's state, system identifier

@@ -21,7 +21,7 @@ macro_rules! is_platform_statement {
         r"(userid IN ('dujiang'::regrole, 'dujiang_replication'::regrole, 'dujiang_maintenance'::regrole)
             OR query ~ '^(BEGIN|COMMIT|ROLLBACK|SET|RESET|DISCARD|DEALLOCATE|EXPLAIN EXECUTE explained)\M'
             OR query ~ '\moutbox\.(checkpoint|settle|jobs|messages_position_seq)\M'
-            OR query ~ '^SELECT (pg_logical_emit_message\(|\$1::pg_catalog\.regproc::)'
+            OR query ~ '^SELECT ((pg_catalog\.)?pg_logical_emit_message\(|\$1::pg_catalog\.regproc::)'
             OR query ~ '\mpg_dujiang_feed\.|\mdujiang\.(?!next_counter|counter_time)')"
     };
 }

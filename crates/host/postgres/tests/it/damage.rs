@@ -18,10 +18,10 @@ use crate::support::{Node, TIMEOUT, set, temp_dir};
 
 /// A primary with a table `t`, and a standby.
 async fn pair(dir: &Path) -> (Node, Node, Renewal) {
-    let (a, lease) = primary(dir, "a", &set(0, &[])).await;
+    let (a, lease) = Box::pin(primary(dir, "a", &set(0, &[]))).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     execute(&a, "CREATE TABLE public.t AS SELECT 1 AS n").await;
-    let b = Node::standby(dir, "b", &a).await;
+    let b = Box::pin(Node::standby(dir, "b", &a)).await;
     (a, b, lease)
 }
 

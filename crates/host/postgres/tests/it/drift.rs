@@ -154,11 +154,51 @@ async fn sync_set_override_blocks_acknowledgements() {
 /// Proves what is visible, as a sidecar does, and advances `proven`.
 async fn prove_visible(client: &Client, proven: &mut String) -> Result<(), SqlState> {
     let row = client
-        .query_one("SELECT dujiang.replicated_snapshot($1)", &[&*proven])
+        .query_one("SELECT dujiang.replicated_snapshot('+' || $1)", &[&*proven])
         .await
         .map_err(|error| error.code().unwrap().clone())?;
     *proven = row.get(0);
     Ok(())
+}
+
+#[tokio::test]
+async fn read_without_a_lease_waits_for_the_sync_set_also_after_an_upgrade() {
+    const OF_VERSION_0_2: &str = "CREATE OR REPLACE FUNCTION dujiang.replicated_snapshot(proven text) RETURNS text LANGUAGE plpgsql
+        AS $$ BEGIN RETURN dujiang.prove_commits_since(proven::pg_snapshot); END $$";
+
+    let dir = temp_dir();
+    let Pair {
+        a, b, admin, app, ..
+    } = &Box::pin(pair(dir.path())).await;
+    assert!(a.replica.health().has_read_leases);
+    let mut proven = "3:3:".to_owned();
+    run(app, &["SELECT dujiang.track_commits()"]).await;
+
+    // A client with a lease also works with the former function.
+    run(admin, &["SET synchronous_commit = local", OF_VERSION_0_2]).await;
+    assert_eq!(prove_visible(app, &mut proven).await, Ok(()));
+    run(admin, &[include_str!("../../src/replicated_snapshot.sql")]).await;
+    assert_eq!(enforce(a).await, "");
+
+    b.replica.detach().await.unwrap();
+    assert_eq!(prove_visible(app, &mut proven).await, Ok(()));
+    let without_lease = format!("SELECT dujiang.replicated_snapshot('{proven}')");
+    let as_reader = "SET SESSION AUTHORIZATION dujiang_readonly";
+    run(
+        admin,
+        &[as_reader, &without_lease, "RESET SESSION AUTHORIZATION"],
+    )
+    .await;
+
+    let (result, ()) = tokio::join!(sqlstate(app, &without_lease), async {
+        wait_until(
+            admin,
+            "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')",
+        )
+        .await;
+        b.follow(a).await;
+    });
+    assert_eq!(result, Ok(()));
 }
 
 #[tokio::test]

@@ -25,13 +25,14 @@ pub(crate) const TTL_MS: u64 = 6_000;
 /// The duration of a long lease in milliseconds, for tests that are not about leases.
 pub(crate) const TTL_LONG_MS: u64 = 50_000;
 /// Sources of the template database; a change invalidates the cache.
-const TEMPLATE_SOURCES: [&str; 9] = [
+const TEMPLATE_SOURCES: [&str; 10] = [
     include_str!("../../src/database/logged_tables.sql"),
     include_str!("../../src/database/extensions.sql"),
     include_str!("../../src/database/custom_settings.sql"),
     include_str!("../../src/database/read_only.rs"),
     include_str!("../../src/database/read_only.sql"),
     include_str!("../../src/fence.sql"),
+    include_str!("../../src/replicated_snapshot.sql"),
     include_str!("../../src/replication/bootstrap.rs"),
     include_str!("../../src/database/catalog.rs"),
     include_str!("support.rs"),

@@ -11,7 +11,7 @@ use crate::support::{Node, set, temp_dir};
 
 /// Starts a primary whose table `cards` has lost nine tenths of its rows.
 async fn bloated_primary(dir: &Path) -> Node {
-    let node = Node::primary(dir, "a", &set(0, &[])).await;
+    let node = Box::pin(Node::primary(dir, "a", &set(0, &[]))).await;
     node.replica.open_admission().await.unwrap();
 
     let client = node.connect().await.unwrap();

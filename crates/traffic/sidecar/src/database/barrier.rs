@@ -11,6 +11,8 @@
 //! 3. If another caller has completed that proof in the meantime, the caller returns at once. Otherwise the caller runs
 //!    the proof.
 //!
+//! The barrier's session also renews the [read lease](dujiang_types::read_lease), while clients send requests.
+//!
 //! For example, proof 7 on unit-1 begins at 10:00:00.000 and takes 2 ms. Three reads end at 10:00:00.001, and all need
 //! proof 8. The first read runs proof 8 when proof 7 has ended, and the other two return without a query.
 
@@ -19,6 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dujiang_api::bindings::SIDECAR_SESSION_NAME;
+use dujiang_service::clock::boottime_ms;
+use dujiang_types::read_lease::{DURATION_MS, renewal_sql};
 use tokio::sync::Mutex;
 
 use super::protocol::sqlstate;
@@ -60,6 +64,8 @@ pub(super) struct Barrier {
     /// The number of replication proofs that have begun on this barrier. A caller needs the proof with the next number,
     /// because a running proof may have started too early for it.
     begun: AtomicU64,
+    /// The number of renewals of the read lease that wait for the session, or for the sync set.
+    renewals: AtomicU64,
     state: Mutex<ProofState>,
 }
 
@@ -78,6 +84,7 @@ impl Barrier {
             primary,
             snapshot,
             begun: AtomicU64::new(0),
+            renewals: AtomicU64::new(0),
             state: Mutex::default(),
         }
     }
@@ -96,12 +103,39 @@ impl Barrier {
         Ok(())
     }
 
-    /// Returns once every commit that was visible before this call is replicated. Cancel-safe.
+    /// Begins a renewal of the read lease if one is due, so that the renewal runs beside a client's request.
+    pub(super) fn keep_lease(self: &Arc<Self>) {
+        let now_ms = boottime_ms();
+        if self.is_renewing() || !self.snapshot.lease().claim_renewal(now_ms) {
+            return;
+        }
+
+        self.renewals.fetch_add(1, Ordering::SeqCst);
+        let barrier = Arc::clone(self);
+        tokio::spawn(async move {
+            // A response that needs the lease tries again, and reports the failure.
+            let _ = barrier.prove(now_ms + DURATION_MS / 2).await;
+            barrier.renewals.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+
+    /// Whether a proof would first have to wait for a renewal's round trip to a standby.
+    pub(super) fn is_renewing(&self) -> bool {
+        self.renewals.load(Ordering::SeqCst) > 0
+    }
+
+    /// Returns once every commit that was visible before this call is replicated, and no other primary is known to have
+    /// existed at the time of this call. Cancel-safe.
     pub(super) async fn wait(&self) -> Result<(), Fatal> {
+        self.prove(boottime_ms()).await
+    }
+
+    /// Proves the visible commits, after a renewal of the read lease unless the lease covers `lease_ms`.
+    async fn prove(&self, lease_ms: u64) -> Result<(), Fatal> {
         let needed = self.begun.load(Ordering::SeqCst) + 1;
         let prove = async {
             let mut state = self.state.lock().await;
-            if state.proven >= needed {
+            if state.proven >= needed && self.snapshot.lease().covers(lease_ms) {
                 return Ok(());
             }
 
@@ -111,14 +145,14 @@ impl Barrier {
             // A session is kept only after a success, because it is otherwise in an unknown state.
             let mut kept = state.session.take();
             if let Some(session) = &mut kept
-                && self.check(session).await.is_err()
+                && self.check(session, lease_ms).await.is_err()
             {
                 // The application can terminate any session of its role.
                 kept = None;
             }
             if kept.is_none() {
                 let session = Box::new(open_own_session(&self.context, &self.primary).await?);
-                self.check(kept.insert(session)).await?;
+                self.check(kept.insert(session), lease_ms).await?;
             }
 
             *state = ProofState {
@@ -139,7 +173,13 @@ impl Barrier {
             .map_err(timed_out)?
     }
 
-    async fn check(&self, session: &mut ServerSession) -> Result<(), Fatal> {
+    async fn check(&self, session: &mut ServerSession, lease_ms: u64) -> Result<(), Fatal> {
+        if !self.snapshot.lease().covers(lease_ms) {
+            let sent_ms = boottime_ms();
+            session.commit(&renewal_sql()).await?;
+            self.snapshot.lease().renew(sent_ms);
+        }
+
         let call = self.snapshot.check(session.checks.function);
         let rows = session.exchange(&call).await?;
         let result = rows.first().and_then(|row| row.first());

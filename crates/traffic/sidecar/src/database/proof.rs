@@ -65,11 +65,16 @@ pub(super) struct CheckSettings {
 /// The state machine of the commit proof for one server session. It decides which responses to hold and when to send a
 /// replication check, and performs no I/O.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Proof {
     pub(super) tracker: Tracker,
     /// Set when a check finds that some transaction has ended since the last proven snapshot. The caller clears the
     /// flag and wakes the outbox relays.
     pub(super) has_new_commits: bool,
+    /// Whether the read lease is valid, as the caller has last seen it. Without the lease, only the barrier can prove.
+    pub(super) has_lease: bool,
+    /// Set by the caller while the barrier waits for a standby, so that a check in this session is faster.
+    pub(super) avoids_barrier: bool,
     settings: CheckSettings,
     snapshot: ProvenSnapshot,
     /// The responses that have not been forwarded to the client. Rows that arrive together with an unproven response
@@ -115,7 +120,8 @@ impl Proof {
 
         let ending = forecast.on_request(message);
         self.settings.may_defer |= forecast.may_defer;
-        self.is_shared = self.settings.is_local && ending == Some(Ending::Read);
+        self.is_shared =
+            self.settings.is_local && !self.avoids_barrier && ending == Some(Ending::Read);
 
         if ending.is_some() && self.can_check() {
             self.send_check(requests);
@@ -176,6 +182,7 @@ impl Proof {
         // nothing.
         if let Some(result) = self.result.take()
             && status == STATUS_IDLE
+            && self.has_lease
         {
             self.has_new_commits |= self.snapshot.advance(&result);
             self.release(sendable);
@@ -237,7 +244,10 @@ mod tests {
     /// Plays a script of packets from the client (`>`) and the server (`<`). For each packet, returns the types of the
     /// messages that the proof sends in reaction, preceded by `!` if the barrier is needed.
     fn play(is_local: bool, script: &str) -> String {
-        let mut proof = Proof::default();
+        let mut proof = Proof {
+            has_lease: true,
+            ..Proof::default()
+        };
         proof.settings.is_local = is_local;
         let mut forecast = Forecast::default();
         let mut results = Vec::new();
@@ -284,6 +294,18 @@ mod tests {
         ] {
             assert_eq!(play(false, script), expected, "{script}");
         }
+    }
+
+    #[test]
+    fn check_releases_nothing_without_the_read_lease() {
+        let mut proof = Proof::default();
+        let (mut requests, mut sent) = (BytesMut::new(), BytesMut::new());
+        proof.on_request(&message("QSELECT"), &mut Forecast::default(), &mut requests);
+        for response in ["CSELECT 1", "ZI", "V1", "ZI"] {
+            proof.on_response(&message(response), &mut sent);
+        }
+
+        assert!(!proof.advance(&mut requests, &mut sent) && sent.is_empty());
     }
 
     #[test]

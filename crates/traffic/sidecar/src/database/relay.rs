@@ -1,8 +1,10 @@
 //! Relays messages between a client and its server session, until the client leaves or the unit moves.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Buf as _, BytesMut};
+use dujiang_service::clock::boottime_ms;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -48,7 +50,7 @@ pub(super) enum End {
 pub(super) async fn relay(
     client: &mut ClientSession,
     server: &mut ServerSession,
-    barrier: &Barrier,
+    barrier: &Arc<Barrier>,
     cancel_targets: &CancelTargets,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
@@ -59,6 +61,7 @@ pub(super) async fn relay(
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
+        proof.has_lease = barrier.snapshot.lease().covers(boottime_ms());
         while let Some(message) = Message::take(&mut server.buffer)? {
             check_response(&message, &proof, &client.state)?;
             proof.on_response(&message, &mut client.sendable);
@@ -101,6 +104,10 @@ pub(super) async fn relay(
             let message = cancel_targets
                 .translate(&message, barrier.primary.location.address)
                 .unwrap_or(message);
+            if proof.tracker.is_quiet() {
+                barrier.keep_lease();
+                proof.avoids_barrier = barrier.is_renewing() && proof.has_lease;
+            }
             proof.on_request(&message, &mut client.forecast, &mut requests);
         }
 

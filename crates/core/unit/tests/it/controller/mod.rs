@@ -5,6 +5,7 @@ mod diagnosis;
 mod durability;
 mod elections;
 mod failure_domains;
+mod fencing;
 mod flapping;
 mod forced;
 mod health;

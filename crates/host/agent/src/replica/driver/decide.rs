@@ -433,7 +433,7 @@ impl ReplicaDriver {
     fn on_promoted(&mut self, epoch: Epoch) {
         // The promotion wrote the fence, which counts as a successful write probe.
         self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
-        self.probe_at = Instant::now() + self.renew_interval();
+        self.probed.0 = Instant::now();
 
         // On an overloaded host, the next observation may time out. The server must count as a primary all the same, or
         // its lease would not be renewed, and one election would follow another.

@@ -187,6 +187,7 @@ impl ReplicaDriver {
             let wake = self.wake_at();
             let replica = self.replica.clone();
             let watch_end = self.may_observe();
+            let interval = self.renew_interval();
             tokio::select! {
                 () = sleep_until(wake) => self.start_due_work().await,
                 changed = self.context.resources.changed() => match changed {
@@ -196,6 +197,15 @@ impl ReplicaDriver {
                 () = self.handle.granted.notified() => {}
                 _ = self.context.stopping.changed() => return self.shut_down().await,
                 () = replica.wait_for_exit(), if watch_end && self.observing.is_none() => self.observe_at = Instant::now(),
+                () = replica.wait_for_disconnect(), if watch_end && self.observing.is_none() => self.observe_at = Instant::now(),
+                () = replica.wait_for_wal(interval), if self.is_quiet && self.observing.is_none() => {
+                    self.is_quiet = false;
+                    self.observe_at = Instant::now();
+                }
+                Some(Ok(())) = self.knocking.join_next() => {
+                    self.is_refused = true;
+                    self.local.health.is_refused_by_upstream = true;
+                }
                 result = join(&mut self.persisting) => self.on_epoch_persisted(result),
                 result = join(&mut self.observing) => self.on_observed(result),
                 result = join_action(&mut self.running) => self.on_action_finished(result),

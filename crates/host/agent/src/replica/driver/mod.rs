@@ -4,6 +4,7 @@ mod clone_order;
 mod commit_wait;
 mod decide;
 mod event_loop;
+mod idle;
 mod member_names;
 mod probe;
 mod state;

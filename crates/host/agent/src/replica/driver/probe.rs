@@ -5,12 +5,14 @@ use std::time::Duration;
 use dujiang_api::postgres::health::Stall;
 use dujiang_api::unit::Phase;
 use dujiang_api::unit::rpo::ReplicaStats;
-use dujiang_postgres::{PostgresError, WalCompatibility};
+use dujiang_postgres::{PostgresError, WalCompatibility, wait_for_refusal};
 use dujiang_service::clock::boottime_ms;
 use dujiang_types::Lsn;
 use dujiang_unit::agent::{Action, Process};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::idle::OBSERVATION_INTERVAL_MAX;
 use super::member_names;
 use super::state::{FailureStreak, Joined, ReplicaDriver, UPKEEP_INTERVAL, save_flushed};
 use crate::replica::actions;
@@ -32,10 +34,6 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ROUTINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The statistics are reported as unknown while their collection takes longer than this.
 const STATS_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How many replicas a host can have before it observes its streaming standbys only every [`STANDBY_POLL`].
-const REPLICAS_AT_FULL_RATE: usize = 16;
-/// The observation interval of the profile `patient`. A change of the unit's record still causes an observation at once.
-const STANDBY_POLL: Duration = Duration::from_secs(1);
 /// The most WAL that an idle database writes between two collections of statistics, through write probes alone. More
 /// WAL shows that the application has written.
 const IDLE_WAL_BYTES_MAX: u64 = 4 << 10;
@@ -111,6 +109,7 @@ impl ReplicaDriver {
                 self.local.health = health;
                 self.local.health.stall = self.stall(responds, now);
                 self.local.health.commits_stalled = are_commits_stalled;
+                self.knock();
                 self.stale = false;
                 if self.is_settled() {
                     self.error = None;
@@ -134,10 +133,11 @@ impl ReplicaDriver {
 
         self.expedite_checks(responds, now);
 
+        self.is_quiet = responds && self.is_at_rest(now);
         let interval = if !self.is_settled() {
             (self.observation_interval(now) * self.slowdown()).min(self.renew_interval())
-        } else if !self.is_primary() && self.has_many_replicas() {
-            STANDBY_POLL
+        } else if self.is_quiet {
+            OBSERVATION_INTERVAL_MAX
         } else {
             self.renew_interval()
         };
@@ -148,15 +148,30 @@ impl ReplicaDriver {
         self.context.resources.borrow().slowdown(&self.handle.host)
     }
 
-    fn has_many_replicas(&self) -> bool {
-        let resources = self.context.resources.borrow();
-        resources.units_on(&self.handle.host).count() > REPLICAS_AT_FULL_RATE
+    /// Watches for a refusal by the upstream while a standby of a serving unit does not stream.
+    fn knock(&mut self) {
+        let is_serving = self.unit().is_some_and(|unit| {
+            matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. })
+        });
+        let upstream = self
+            .replica
+            .state()
+            .upstream
+            .filter(|_| is_serving && self.not_streaming_since.is_some());
+
+        match upstream {
+            Some(_) if self.is_refused || !self.knocking.is_empty() => {}
+            Some(upstream) => drop(self.knocking.spawn(wait_for_refusal(upstream.address))),
+            None => (self.knocking, self.is_refused) = (JoinSet::new(), false),
+        }
+        self.local.health.is_refused_by_upstream = self.is_refused;
     }
 
     /// Which kind of work PostgreSQL currently fails to do in time: writes, new connections or queries. `None` if there
     /// is no stall. `responds` says whether the server answered the latest observation.
     fn stall(&self, responds: bool, now: Instant) -> Option<Stall> {
-        let is_probe_overdue = self.probing.is_some() && now > self.probe_at + WRITE_STALL_MIN;
+        let is_probe_overdue =
+            self.probing.is_some() && now > self.probed.0 + self.renew_interval() + WRITE_STALL_MIN;
         let is_probe_failing = self.probe_failures.error.is_some();
 
         if self.is_primary() && (is_probe_overdue || is_probe_failing) {
@@ -229,7 +244,7 @@ impl ReplicaDriver {
         }
 
         // An override or an application's lock may be what blocks the agent, and the check removes both.
-        let is_probe_slow = self.probing.is_some() && now > self.probe_at;
+        let is_probe_slow = self.probing.is_some() && now > self.probed.0 + self.renew_interval();
         let has_failed =
             !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
         if self.replica.needs_check() {
@@ -241,7 +256,7 @@ impl ReplicaDriver {
     }
 
     /// The WAL position up to which queries see commits; 0 if unknown.
-    fn visible_lsn(&self) -> Lsn {
+    pub(super) fn visible_lsn(&self) -> Lsn {
         match self.local.process {
             Process::Primary {
                 position: Some(position),
@@ -335,7 +350,7 @@ impl ReplicaDriver {
             wake = wake.min(self.observe_at);
         }
         if self.may_probe() {
-            wake = wake.min(self.probe_at);
+            wake = wake.min(self.probe_at());
         }
         if self.may_enforce() {
             wake = wake.min(self.enforce_at);
@@ -423,8 +438,10 @@ impl ReplicaDriver {
             self.observing = Some(tokio::spawn(async move { replica.inspect().await }));
         }
 
-        if self.may_probe() && now >= self.probe_at {
-            self.probe_at = now + self.renew_interval();
+        if self.may_probe() && now >= self.probe_at() {
+            self.probed = (now, self.visible_lsn());
+            // A probe that hangs writes no WAL, and must still be noticed.
+            self.observe_at = self.observe_at.min(now + 2 * self.renew_interval());
             let replica = self.replica.clone();
             self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
         }
@@ -541,7 +558,8 @@ impl ReplicaDriver {
         self.probe_failures.record("write probe", &result);
         match result {
             Ok(Ok(())) => {
-                self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
+                let valid_ms = self.replica.timing().probe_ms_max + self.probe_delay_ms();
+                self.healthy_until_ms = boottime_ms() + valid_ms;
                 if let Process::Primary { healthy, .. } = &mut self.local.process {
                     *healthy = true;
                 }

@@ -12,7 +12,7 @@ use dujiang_service::clock::boottime_ms;
 use dujiang_types::{Epoch, Lsn, Revision};
 use dujiang_unit::agent::{Action, AgentView, LocalState, Process};
 use tokio::sync::{Notify, watch};
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use super::commit_wait::CommitWait;
@@ -88,6 +88,7 @@ pub(super) type Joined<T> = Result<Result<T, PostgresError>, JoinError>;
 
 pub(super) type Background<T> = Option<JoinHandle<Result<T, PostgresError>>>;
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct ReplicaDriver {
     pub(super) replica: Arc<Replica>,
     pub(super) context: ReplicaContext,
@@ -121,7 +122,6 @@ pub(super) struct ReplicaDriver {
     /// Whether PostgreSQL has that precedence; `None` until this driver has set it.
     pub(super) is_urgent: Option<bool>,
     pub(super) probing: Background<()>,
-    pub(super) probe_at: Instant,
     /// The time before which an observation cannot make statistics or the configuration check due early. This limits
     /// the extra checks, and postpones them during a move.
     pub(super) expedite_at: Instant,
@@ -134,6 +134,13 @@ pub(super) struct ReplicaDriver {
     pub(super) postmaster: Arc<PostmasterWatch>,
     pub(super) checking_upstream: Background<WalCompatibility>,
     pub(super) not_streaming_since: Option<Instant>,
+    /// The task that ends when the upstream of a standby that does not stream refuses a connection.
+    pub(super) knocking: JoinSet<()>,
+    pub(super) is_refused: bool,
+    /// Whether the next observation waits for new WAL, because the last observation has found the replica at rest.
+    pub(super) is_quiet: bool,
+    /// When the last write probe started, and the WAL position at that time.
+    pub(super) probed: (Instant, Lsn),
     /// The last epoch in which this replica served as primary, and when the first checkpoint of that epoch is due. The
     /// time is `None` once the checkpoint has been started.
     pub(super) checkpoint: (Epoch, Option<Instant>),
@@ -198,7 +205,6 @@ impl ReplicaDriver {
             urgent_until: now,
             is_urgent: None,
             probing: None,
-            probe_at: now,
             expedite_at: now,
             collecting_stats: None,
             stats_at: now,
@@ -208,6 +214,10 @@ impl ReplicaDriver {
             postmaster: Arc::default(),
             checking_upstream: None,
             not_streaming_since: None,
+            knocking: JoinSet::new(),
+            is_refused: false,
+            is_quiet: false,
+            probed: (now, Lsn(0)),
             checkpoint: (Epoch(0), None),
             upkeep_at: now + UPKEEP_INTERVAL,
             certificate_check_at: now,
