@@ -1,4 +1,4 @@
-# The bank on six servers in three data centers. See docs/operate/install.md.
+# The bank on six servers in three data centers, and a witness. See docs/operate/install.md.
 #
 #   dujiang init -f hosts.yaml --host chengdu-1a
 #
@@ -43,7 +43,7 @@ spec: { dc: chengdu-1, address: 10.1.0.12 }
 ---
 kind: Host
 metadata: { name: chengdu-2a }
-spec: { dc: chengdu-2, address: 10.2.0.11, control: true }
+spec: { dc: chengdu-2, address: 10.2.0.11 }
 ---
 kind: Host
 metadata: { name: chengdu-2b }
@@ -56,6 +56,12 @@ spec: { dc: guiyang-1, address: 10.3.0.11, control: true }
 kind: Host
 metadata: { name: guiyang-1b }
 spec: { dc: guiyang-1, address: 10.3.0.12 }
+---
+# A small server at a third location, which runs only an etcd member and holds no database. With one control host in each
+# region, the witness decides which region continues.
+kind: Host
+metadata: { name: xian-w }
+spec: { dc: xian, address: 10.4.0.11, witness: true }
 ---
 # A directory that all hosts mount. For S3, see docs/databases/backup.md.
 kind: BackupRepository
@@ -157,6 +163,6 @@ spec:
   slots: [8192-16383]
   durability: synchronous
   # version: "17.10"        # a PostgreSQL release; see docs/databases/upgrade.md
-  # failure_domain: region  # a commit waits for the other region; the default once the platform has a witness
+  # failure_domain: region  # a commit waits for the other region; the default with a witness
 
 # To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/applications/routes.md.

@@ -63,6 +63,12 @@ def prepare():
         assert manifest.count(old) == 1, old
         manifest = manifest.replace(old, new)
 
+    # The scenario rehearses the recovery of a platform without a witness.
+    manifest, witnesses = re.subn(r"kind: Host\n.*\n.*witness: true }\n---\n", "", manifest)
+    if witnesses:
+        manifest = manifest.replace("10.2.0.11 }", "10.2.0.11, control: true }")
+        manifest = manifest.replace("  production: false", "  production: false\n  control: { without_witness: true }")
+
     # The scenario has no OIDC provider, so the platform issues the tokens.
     manifest = re.sub(r"^  auth: .*\n", "", manifest, flags=re.MULTILINE)
     Path("hosts.yaml").write_text(manifest if "kind: BackupRepository" in manifest else manifest + REPOSITORY)

@@ -93,7 +93,7 @@ impl SettingsSpec {
     }
 }
 
-/// The settings of the control plane when the whole platform runs on one machine.
+/// The settings of the control plane.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ControlSettings {
@@ -101,6 +101,9 @@ pub struct ControlSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "127.0.1.1:7000")]
     pub listen: Option<SocketAddr>,
+    /// Lets `dujiang init` install two regions without a witness. The loss of one region then stops all units, and can lose commits.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub without_witness: bool,
 }
 
 /// The address and the TLS certificate with which the control servers serve the web console.

@@ -50,6 +50,16 @@ pub fn run(
     context: &Context,
 ) -> Result<(), Failure> {
     let manifest = Manifest::read(file, Checks::Host)?;
+    if let Some(region) = manifest.indispensable_region()
+        && !manifest.settings.control.without_witness
+    {
+        let hint = "add a witness at a third location, and give both regions equally many control hosts, as in examples/hosts.yaml; \
+                    to accept that risk, add `control: { without_witness: true }` to the Settings";
+        return Err(Failure::usage(format!(
+            "the loss of {region} would stop all units, and could lose commits"
+        ))
+        .hint(hint));
+    }
     if let Some(file) = secret {
         import_secret(context.data(), &manifest, file)?;
     }

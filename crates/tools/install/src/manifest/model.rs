@@ -14,7 +14,7 @@ use dujiang_api::net::cidr::Network;
 use dujiang_api::settings::SettingsSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_pki::ServerCertificate;
-use dujiang_types::{AppId, DcId, HostId, PlatformId, UnitId};
+use dujiang_types::{AppId, DcId, HostId, PlatformId, RegionId, UnitId};
 
 /// The smallest etcd cluster that tolerates the loss of a member.
 pub const MEMBERS_MIN: usize = 3;
@@ -199,6 +199,27 @@ impl Manifest {
             .filter(HostSpec::is_store_member)
             .map(|host| (host.dc, host.address))
             .collect()
+    }
+
+    /// One of two regions whose loss would leave the etcd members without a majority.
+    pub fn indispensable_region(&self) -> Option<&RegionId> {
+        let members = self.members();
+        let regions: BTreeSet<&RegionId> =
+            self.data_centers.values().map(|dc| &dc.region).collect();
+        let ends_quorum = |region: &&RegionId| {
+            let is_lost = |dc: &&DcId| {
+                self.data_centers
+                    .get(*dc)
+                    .is_some_and(|spec| spec.region == **region)
+            };
+            2 * members.keys().filter(is_lost).count() >= members.len()
+        };
+
+        let has_two_regions = regions.len() == 2;
+        regions
+            .into_iter()
+            .find(ends_quorum)
+            .filter(|_| has_two_regions)
     }
 
     fn control_hosts(&self) -> impl Iterator<Item = HostSpec> {

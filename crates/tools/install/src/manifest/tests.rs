@@ -119,6 +119,17 @@ fn parses_example() {
 }
 
 #[test]
+fn only_a_witness_between_equal_regions_makes_both_dispensable() {
+    let source = include_str!("../../../../../examples/hosts.yaml")
+        .replace("command: dujiang-bank", "command: sh");
+    let second_in_chengdu = source.replace("10.2.0.11 }", "10.2.0.11, control: true }");
+
+    assert_eq!(parse(&source).indispensable_region(), None);
+    let unequal = parse(&second_in_chengdu);
+    assert_eq!(unequal.indispensable_region().unwrap().as_str(), "chengdu");
+}
+
+#[test]
 fn installation_is_for_production_and_needs_a_repository() {
     let source = include_str!("../../../../../examples/hosts.yaml")
         .replace("command: dujiang-bank", "command: sh");
