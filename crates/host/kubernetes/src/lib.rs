@@ -8,6 +8,7 @@ mod containers;
 mod garbage;
 mod logs;
 mod manifests;
+mod number_grants;
 mod numbers;
 mod pods;
 mod probes;

@@ -22,7 +22,7 @@ use crate::logs::{Follower, LogSource};
 use crate::manifests::{
     APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, namespace_of,
 };
-use crate::numbers::{self, Grants};
+use crate::number_grants::{self, Grants};
 use crate::pods::{self, Pod, SingletonPod};
 use crate::probes::{RecentlyReady, Reports, probe, reports_without_cluster};
 use crate::stateful::{Member, would_shrink};
@@ -337,11 +337,11 @@ impl Reconciler {
             return true;
         };
 
-        let result = if numbers::is_revoked(pod, &placement.numbers) {
+        let result = if number_grants::is_revoked(pod, &placement.numbers) {
             cluster
                 .delete("Pod", &json!({"metadata": pod.metadata}))
                 .await
-        } else if numbers::is_waiting(pod) {
+        } else if number_grants::is_waiting(pod) {
             let application = pod.labels().get(APPLICATION_LABEL);
             let siblings = all
                 .iter()
