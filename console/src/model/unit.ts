@@ -38,6 +38,12 @@ export function unitTone({ name }: UnitState): Tone {
 /** The data centers of the unit's standbys. */
 export const standbysOf = ({ unit }: UnitView) => unit.spec.replicas.filter((dc) => dc !== unit.status.home);
 
+/** The host of the replica `dc`, if that replica runs in the surviving region while its own data center is lost. */
+export function standInHost({ unit }: UnitView, dc: string): string | undefined {
+  const placement = unit.status.placement?.[dc];
+  return placement?.stands_in_at ? placement.host : undefined;
+}
+
 /** A standby is synchronous if it is in the current epoch's sync set. `none`: not streaming, or unreachable. */
 export function replicationMode({ unit, replicas }: UnitView, dc: string): 'synchronous' | 'asynchronous' | 'none' {
   const state = replicas[dc]?.reporting ? replicas[dc].report?.state : undefined;

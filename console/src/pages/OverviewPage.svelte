@@ -7,6 +7,7 @@
   import { Query } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
   import Attention from '../components/notices/Attention.svelte';
+  import RegionRisks from '../components/notices/RegionRisks.svelte';
   import DrillPanel from '../components/operations/DrillPanel.svelte';
   import PowerLossButton from '../components/operations/PowerLossButton.svelte';
   import RecentOperations from '../components/operations/RecentOperations.svelte';
@@ -98,6 +99,7 @@
       <TopologyLegend />
     </div>
   </div>
+  <RegionRisks risks={status.region_risks ?? []} />
   {#if session.can('resources.read')}<RecentOperations operations={live.operations} />{/if}
 {:else}
   <Loading />

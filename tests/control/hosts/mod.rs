@@ -7,3 +7,4 @@ mod caches;
 mod documents;
 mod singletons;
 pub(crate) mod stateful;
+pub(crate) mod store_recovery;

@@ -19,16 +19,16 @@ use tempfile::TempDir;
 use crate::apiserver::deletion::{WEB, billed, delete, delete_web, set_retention, web};
 use crate::workflows::faults::{Case, cases, stored};
 
-const APPLICATION: &str = "emei/web/dev/web";
+pub(super) const APPLICATION: &str = "emei/web/dev/web";
 
 cases! { setup:
     #[ignore = "extended: a fault at every step"]
     backup_volume => "backup-volume",
 }
 
-struct Platform {
-    hosts: FakeHosts,
-    server: TestServer,
+pub(super) struct Platform {
+    pub(super) hosts: FakeHosts,
+    pub(super) server: TestServer,
     /// The volume's backups before the operation under test.
     earlier_backups: Option<Value>,
     _repository: TempDir,
@@ -42,7 +42,7 @@ fn holder(cache: &ResourceCache) -> Option<HostId> {
         .cloned()
 }
 
-async fn setup(kind: &str) -> Platform {
+pub(super) async fn setup(kind: &str) -> Platform {
     let server = TestServer::paused().await;
     let repository = tempfile::tempdir().unwrap();
     make_cloud(&server).await;

@@ -13,6 +13,7 @@ const COVERED: &[&[&str]] = &[
     crate::cloud::workflows::KINDS,
     crate::databases::workflows::KINDS,
     crate::hosts::stateful::KINDS,
+    crate::hosts::store_recovery::KINDS,
     crate::delivery::drills::KINDS,
     crate::delivery::workflows::KINDS,
     crate::databases::imports::KINDS,

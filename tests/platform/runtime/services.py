@@ -137,6 +137,7 @@ class Service:
 class MariaDB(Service):
     engine, name, path, settings = "mariadb", "orders-db", "/rows", []
     files = "data/orders*/orders.ibd"
+    recovers_with_region = True
 
     def is_server(self, arguments):
         return arguments[0].endswith("mariadbd")
@@ -156,6 +157,7 @@ class Kafka(Service):
     engine, name, path = "kafka", "events", "/messages"
     settings = ["--engine-version", "4.3.2", "--set", "topics=orders:3"]
     files = "kafka/orders-*/*.log"
+    recovers_with_region = False
 
     def is_server(self, arguments):
         return "dujiang.Member" in arguments
@@ -257,6 +259,16 @@ def damage(service: Service) -> None:
         wait_for("intact files on all members", lambda: all(service.has_first_write(dc) for dc in DATA_CENTERS), timeout=RECOVERY_TIMEOUT)
 
 
+def approve(request: list[str], statement: str) -> None:
+    """Requests an operation whose summary must have `statement`, and lets a second person approve it."""
+    operation = json.loads(wait_for("the request", lambda: dujiang(*request, "-o", "json")))["metadata"]["name"]
+    description = " ".join(dujiang("describe", "operation", operation).split())
+    assert statement in description and "awaiting" in description.lower(), description
+
+    wait_for("the approval", lambda: dujiang("approve", operation, "--yes", "--identity", approver()))
+    dujiang("operation", "watch", operation)
+
+
 def region(service):
     """The last member stays closed until a second person accepts the loss. The others return with empty volumes."""
     recover = ["service", "recover", service.name, "--dc", FAR]
@@ -269,12 +281,11 @@ def region(service):
         service.wait_for_condition("Ready", "False")
         assert service.client.via(FAR).request(service.path, unique("refused")).status != 200
 
-        operation = json.loads(wait_for("the request", lambda: dujiang(*recover, "-o", "json")))["metadata"]["name"]
-        assert "The loss:" in dujiang("describe", "operation", operation)
-        assert service.conditions()["Ready"] == "False"
-
-        wait_for("the approval", lambda: dujiang("approve", operation, "--yes", "--identity", approver()))
-        dujiang("operation", "watch", operation)
+        if service.recovers_with_region:
+            with cluster.in_scope(cluster.PLATFORM):
+                approve(["platform", "recover", "--region", "chengdu"], "continues alone")
+        else:
+            approve(recover, "The loss:")
         service.acknowledged.append(wait_for("a write", lambda: service.write(FAR)))
 
     with service.in_use():

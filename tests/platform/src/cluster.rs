@@ -182,15 +182,18 @@ impl Cluster {
 
     /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
     pub fn prepare_with_witness() -> Result<Self, Failure> {
-        let cluster = Self::prepare()?.with_fast_failover()?;
-        let address = format!("{}.14.1", cluster.networks.prefix);
-        cluster.edit_manifest(
-            "Host",
-            WITNESS,
-            json!({"dc": WITNESS, "address": address, "witness": true}),
-        )?;
+        Self::prepare()?.with_fast_failover()?.with_witness()
+    }
 
-        Ok(cluster)
+    /// Adds a witness to the manifest.
+    pub fn with_witness(self) -> Result<Self, Failure> {
+        let address = format!("{}.14.1", self.networks.prefix);
+        let host = json!({"dc": WITNESS, "address": address, "witness": true});
+        self.edit_manifest("Host", WITNESS, host)?;
+        if let Some(launcher) = self.networks.launchers.get(DATA_CENTERS.len()) {
+            self.edit_settings(json!({"launchers": {WITNESS: launcher}}))?;
+        }
+        Ok(self)
     }
 
     /// Like [`Self::prepare`] in the given networks. The caller holds the [`exclusive_lock`].

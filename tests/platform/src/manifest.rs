@@ -18,7 +18,7 @@ pub const DATA_CENTERS: [&str; 3] = ["chengdu-1", "chengdu-2", "guiyang-1"];
 pub struct Networks {
     /// First two octets of all addresses, such as `127.64`.
     pub prefix: String,
-    /// Command prefix of each data center's agent; empty on loopback.
+    /// Command prefix of each data center's agent, and then of the witness's agent; empty on loopback.
     pub launchers: Vec<Vec<String>>,
     /// Reserves the networks against other tests.
     pub claim: Option<TcpListener>,

@@ -4,7 +4,7 @@
   import { type Database, databaseProblem, databaseTone } from '../../model/database';
   import { pathTo } from '../../model/routes';
   import { idOf, labelOf } from '../../model/scope';
-  import { replicaState, replicationMode } from '../../model/unit';
+  import { replicaState, replicationMode, standInHost } from '../../model/unit';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
 
@@ -22,10 +22,12 @@
     {const problem = $derived(databaseProblem({ view, dc }))}
     {const isPrimary = $derived(dc === view.unit.status.home)}
     {const lag = $derived(isPrimary ? undefined : view.rpo.lag?.[dc])}
+    {const standIn = $derived(standInHost(view, dc))}
     {const tone = $derived(databaseTone({ view, dc }))}
     <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(labelOf(view.unit.metadata), dc)}</a></th>
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
+      {#if standIn}<p class="small muted">{t().databases.standIn(standIn)}</p>{/if}
       {#if problem}<p class="small muted">{serverText(problem)}</p>{/if}
     </td>
     <td class="nowrap">{isPrimary ? '–' : t().databases.modes[replicationMode(view, dc)]}</td>

@@ -7,7 +7,7 @@
   import { pathTo } from '../../model/routes';
   import { idOf } from '../../model/scope';
   import { type Lane, PRIMARY_MARKER, type TopologyLayout, replicationPath } from '../../model/topology';
-  import { failoverRisk, replicaState, replicationMode, unitState, unitTone } from '../../model/unit';
+  import { failoverRisk, replicaState, replicationMode, standInHost, unitState, unitTone } from '../../model/unit';
 
   let { view, lane, layout }: { view: UnitView; lane: Lane; layout: TopologyLayout } = $props();
 
@@ -26,6 +26,8 @@
   const replicaColumns = $derived(layout.columns.filter(({ dc }) => view.unit.spec.replicas.includes(dc)));
 
   function standbyCaption(dc: string): string {
+    const host = standInHost(view, dc);
+    if (host) return t().databases.standIn(host);
     const state = replicaState(view.replicas[dc]);
     if (state !== 'streaming') return t().replicas[state];
     const lag = view.rpo.lag?.[dc];
@@ -39,7 +41,7 @@
     <path class="divider" d="M0 {lane.y}H{layout.width}" />
   {/if}
   {#each replicaColumns as { dc } (dc)}
-    {#if dc !== home && replicationMode(view, dc) !== 'none'}
+    {#if dc !== home && replicationMode(view, dc) !== 'none' && !standInHost(view, dc)}
       <path class="link {replicationMode(view, dc)}" d={replicationPath(layout.columns, lane, home, dc)} />
     {/if}
   {/each}
@@ -68,7 +70,7 @@
         </text>
       {/if}
     {:else}
-      {const link = $derived(replicationMode(view, dc))}
+      {const link = $derived(standInHost(view, dc) ? 'none' : replicationMode(view, dc))}
       <circle class="replica {link}" cx={middle} cy={lane.middle} r="7" />
       <text class={['below', { critical: link === 'none' }]} x={middle} y={lane.middle + 24} text-anchor="middle">{standbyCaption(dc)}</text>
     {/if}

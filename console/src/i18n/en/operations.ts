@@ -58,6 +58,7 @@ export const messages = {
     'request-rebuild': 'Rebuild standby',
     'restore-store': 'Restore control store to revision',
     'recover-units': 'Recover units without lost hosts',
+    'recover-files': 'Recover buckets and volumes without lost hosts',
     'repair-member': 'Repair etcd member',
     failback: 'Fail back units',
     'recover-store': 'Recover control store from',

@@ -96,6 +96,18 @@ export const messages = {
   lossBound,
   overview: {
     inventory: (dcs: number, ready: number, total: number) => `Data centers: ${dcs} · Instances ready: ${ready} of ${total}`,
+    regionRisks: {
+      title: 'If a region is lost',
+      region: 'Region',
+      stops: 'What stops',
+      cost: 'Until',
+      subjects: { 'control-plane': 'The control plane and all units', unit: 'Units:', service: 'Services:', volume: 'Volumes:', bucket: 'Buckets:' },
+      costs: {
+        'last-writes': 'Two operators recover it, and give up the last writes.',
+        'since-backup': 'Two operators restore it, and give up the changes since its last backup.',
+        'until-return': 'The region returns. If the region is destroyed, only the backups are left.',
+      },
+    },
     warnings: 'Warnings',
     errorRate: 'Error rate',
     recent: 'Recent operations',
@@ -186,6 +198,7 @@ export const messages = {
   },
   databases: {
     modes: { synchronous: 'Synchronous', asynchronous: 'Asynchronous', none: 'Not streaming' },
+    standIn: (host: string) => `Stand-in on ${host}`,
     replay: { running: 'running', paused: 'paused', delayed: 'delayed' },
     streaming: (count: number, total: number) => `${count}/${total} streaming`,
     repair: 'Repair',

@@ -58,6 +58,7 @@ export const messages = {
     'request-rebuild': '重建备库',
     'restore-store': '恢复控制平面存储至修订版本',
     'recover-units': '放弃失联主机并恢复单元',
+    'recover-files': '放弃失联主机并恢复存储桶和卷',
     'repair-member': '修复 etcd 成员',
     failback: '回切单元',
     'recover-store': '控制存储故障恢复，来源',

@@ -95,6 +95,18 @@ export const messages = {
   lossBound,
   overview: {
     inventory: (dcs: number, ready: number, total: number) => `数据中心：${dcs} · 就绪实例：${ready}/${total}`,
+    regionRisks: {
+      title: '如果失去一个地域',
+      region: '地域',
+      stops: '停止的对象',
+      cost: '恢复条件',
+      subjects: { 'control-plane': '控制平面和所有单元', unit: '单元：', service: '服务：', volume: '卷：', bucket: '存储桶：' },
+      costs: {
+        'last-writes': '由两名运维人员执行恢复，并放弃最后的写入。',
+        'since-backup': '由两名运维人员从备份恢复，并放弃最近一次备份之后的变更。',
+        'until-return': '等待该地域恢复。如果该地域已损毁，则只剩下备份。',
+      },
+    },
     warnings: '警告',
     errorRate: '错误速率',
     recent: '最近操作',
@@ -185,6 +197,7 @@ export const messages = {
   },
   databases: {
     modes: { synchronous: '同步', asynchronous: '异步', none: '复制中断' },
+    standIn: (host: string) => `临时副本位于 ${host}`,
     replay: { running: '回放中', paused: '已暂停', delayed: '延迟回放' },
     streaming: (count: number, total: number) => `${count}/${total} 复制中`,
     repair: '修复进度',

@@ -54,6 +54,16 @@ impl StorageKey {
     /// The access key ID with which S3 gateways sign their requests to SeaweedFS.
     pub const ACCESS_KEY: &str = "gateway";
 
+    /// The key of a store that has been replaced `generation` times, whose servers thus refuse those of the earlier stores.
+    pub fn of_generation(secret: VersionedSecret, generation: u32) -> Self {
+        let mut secret = secret;
+        for version in secret.0.iter_mut().filter(|_| generation > 0) {
+            let derived = derive(version, &format!("generation/{generation}"));
+            version.value = Secret(HEXLOWER.encode(derived.as_ref()));
+        }
+        Self(secret)
+    }
+
     /// The secret access key that belongs to [`Self::ACCESS_KEY`].
     pub fn secret_key(&self) -> Secret {
         Secret(HEXLOWER.encode(derive(&self.0.active(), "s3").as_ref()))

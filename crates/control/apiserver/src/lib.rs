@@ -26,6 +26,7 @@ mod middleware;
 mod openapi;
 pub mod operations;
 pub mod precondition;
+mod region_risks;
 mod revocation;
 mod security;
 mod server;

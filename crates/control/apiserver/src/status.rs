@@ -87,6 +87,7 @@ pub(crate) fn status(cluster: &Cluster) -> Status {
         applications: applications(cluster, &cache, &units, &agents),
         units,
         backup_faults: backup_health::faults(&cache, cluster.now()),
+        region_risks: crate::region_risks::of(&cache),
         hosts,
         agents,
         gateways: gateways(cluster, &cache),

@@ -93,6 +93,7 @@ impl Visibility {
             applications: status.applications,
             units: status.units,
             backup_faults: status.backup_faults,
+            region_risks: status.region_risks,
             agents: agents.collect(),
             // The scope of a corrupt record is unknown.
             unreadable: BTreeMap::new(),

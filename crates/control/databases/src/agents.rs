@@ -235,6 +235,7 @@ pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
     let dc = view
         .replicas
         .keys()
+        .filter(|dc| !unit.status.is_stand_in(dc))
         .min_by_key(|dc| (**dc == view.home, region(dc) != region(&view.home)));
 
     dc.cloned().ok_or_else(|| {

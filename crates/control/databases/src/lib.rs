@@ -85,6 +85,9 @@ pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
     extensions
         .workflows
         .register::<volumes::backup::BackupVolumeWorkflow>();
+    extensions
+        .workflows
+        .register::<volumes::recover::RecoverFilesWorkflow>();
     extensions.controller(Settings::new("volume-backups"), |_| {
         volumes::schedule::VolumeBackupScheduler
     });

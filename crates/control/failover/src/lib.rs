@@ -10,6 +10,7 @@ mod keys;
 mod placement;
 mod readiness;
 pub mod restore;
+mod stand_ins;
 mod upgrade;
 mod workflows;
 
@@ -41,6 +42,9 @@ pub fn register(extensions: &mut Extensions, evidence_key: EvidenceKey) {
     });
     extensions.controller(Settings::new("failure-domains"), |_| {
         failure_domain::FailureDomains
+    });
+    extensions.controller(Settings::new("stand-ins").concurrency(1), |_| {
+        stand_ins::StandIns
     });
     extensions.controller(
         evidence::recorder::SETTINGS,

@@ -142,7 +142,7 @@ pub(crate) fn cached_scheduler(cluster: &Cluster, cache: &ResourceCache) -> Sche
 
 /// A scheduler for placements that will be stored. The caller's transaction conflicts if a host is cordoned or filled
 /// meanwhile.
-fn stored_scheduler(cluster: &Cluster, reader: &Reader) -> Scheduler {
+pub(crate) fn stored_scheduler(cluster: &Cluster, reader: &Reader) -> Scheduler {
     Scheduler::new(
         reader.list::<DataCenterSpec>(),
         reader.list::<HostSpec>(),
@@ -201,7 +201,7 @@ fn place(cluster: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool 
 ///
 /// The primary must learn that a replica has left its former host. Otherwise the primary could extend its lease with
 /// that host's promise, while the replica on the new host is promoted.
-fn may_place(cluster: &Cluster, unit: &Unit) -> bool {
+pub(crate) fn may_place(cluster: &Cluster, unit: &Unit) -> bool {
     let status = &unit.status;
     status.phase == Phase::Initializing
         || status.epoch == UNKNOWN_EPOCH

@@ -27,7 +27,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::keys::AssignmentKeys;
 use crate::reports::{instance_fault, work_report};
-use crate::storage_keys;
+use crate::{storage_keys, store_recovery};
 
 /// The names of the status conditions that the object store and each bucket report, in the order in which they are
 /// listed.
@@ -310,7 +310,9 @@ async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
     );
     let key_versions =
         storage_keys::advance(cluster, &store, &AssignmentKeys::of(cluster).current());
-    if current != store.status.conditions || key_versions != store.status.key_versions {
+    let has_grown = store_recovery::advance(cluster, &mut store);
+    if has_grown || current != store.status.conditions || key_versions != store.status.key_versions
+    {
         store.status.key_versions = key_versions;
         store.status.conditions = current;
         cluster.save(store).await?;
@@ -382,7 +384,7 @@ async fn reconcile_bucket<K: Conditions>(
         bucket.status.phase = BucketPhase::Erasing;
     }
 
-    update_status(cluster, &mut bucket, &store.spec, &observation);
+    update_status(cluster, &mut bucket, store, &observation);
     let interval = if bucket.status.phase == BucketPhase::Active {
         IDLE_INTERVAL
     } else {
@@ -404,12 +406,12 @@ fn is_expired<K: BucketBacked>(cluster: &Cluster, bucket: &Object<K>) -> bool {
 fn update_status<K: Conditions>(
     cluster: &Cluster,
     bucket: &mut Object<K>,
-    store: &ObjectStoreSpec,
+    store: &Object<ObjectStoreSpec>,
     observation: &Observation,
 ) {
     let now = cluster.now();
     let status = &mut bucket.status;
-    let measured = observation.usage();
+    let measured = observation.usage().filter(|_| !status.is_lost(store));
     if let Some(new) = measured {
         let is_due = status.usage.is_none_or(|old| {
             (old.objects, old.used_bytes) != (new.objects, new.used_bytes)
@@ -421,6 +423,7 @@ fn update_status<K: Conditions>(
         }
         if status.phase == BucketPhase::Pending {
             status.phase = BucketPhase::Active;
+            status.set_store(store);
         }
     }
 
@@ -429,6 +432,10 @@ fn update_status<K: Conditions>(
             (ConditionStatus::False, "its objects are being erased")
         }
         _ if bucket.metadata.deleted_at.is_some() => (ConditionStatus::False, K::DELETED),
+        _ if status.is_lost(store) => (
+            ConditionStatus::False,
+            "the object store was replaced, and this data awaits its restore",
+        ),
         (ConditionStatus::True, _) if measured.is_none() => (
             ConditionStatus::False,
             "no S3 gateway has been able to list it",
@@ -436,8 +443,8 @@ fn update_status<K: Conditions>(
         verdict => verdict,
     };
 
-    let mut verdicts =
-        [ready, observation.replicated(store)].map(|(status, reason)| (status, reason.to_owned()));
+    let mut verdicts = [ready, observation.replicated(&store.spec)]
+        .map(|(status, reason)| (status, reason.to_owned()));
     K::refine(cluster, bucket, &mut verdicts);
     bucket.status.conditions = conditions(&bucket.status.conditions, verdicts, &[], now);
 }

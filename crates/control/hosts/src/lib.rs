@@ -21,6 +21,7 @@ mod shared_documents;
 mod singletons;
 mod storage;
 mod storage_keys;
+pub mod store_recovery;
 pub mod tasks;
 mod zone_extensions;
 

@@ -214,7 +214,8 @@ pub(crate) fn plan(
             },
             liveness: liveness(cluster, id),
             has_replica: with_replicas.contains(id),
-            is_storage_host: store.is_some_and(|store| store.spec.hosts.contains(id)),
+            is_storage_host: store
+                .is_some_and(|store| store.serving_hosts().any(|host| host == id)),
             is_ready: is_ready(cluster, application, id),
         })
         .collect();

@@ -12,6 +12,7 @@ use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
 use dujiang_control_core::cache::ResourceCache;
+use dujiang_pki::StorageKey;
 use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
 use dujiang_types::{DcId, HostId};
 
@@ -27,14 +28,13 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<S
     let address = |host: &HostId| Some((host.clone(), cache.hosts.get(host)?.spec.address));
 
     let shared = StorageAssignment {
-        uid: store.metadata.uid.clone(),
+        uid: match store.generation() {
+            0 => store.metadata.uid.clone(),
+            generation => format!("{}-{generation}", store.metadata.uid),
+        },
         key: VersionedSecret::default(),
-        hosts: store
-            .spec
-            .hosts
-            .iter()
-            .map(address)
-            .collect::<Option<_>>()?,
+        recovery: store.status.recovery.clone(),
+        hosts: store.serving_hosts().map(address).collect::<Option<_>>()?,
         s3: store.spec.s3.clone(),
         buckets: cache
             .list::<BucketSpec>()
@@ -44,10 +44,10 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<S
             .collect(),
     };
 
-    let secret = keys.object_store_secret();
+    let secret = StorageKey::of_generation(keys.object_store_secret(), store.generation()).0;
     let versions = storage_keys::assigned(store, keys);
     let mut assignments = StorageAssignments::new();
-    for host in &store.spec.hosts {
+    for host in store.serving_hosts() {
         let mut own = shared.clone();
         for &number in versions.get(host).into_iter().flatten() {
             // A host trusts a retired version until it is its turn to restart.
@@ -106,8 +106,11 @@ fn copies<K: BucketBacked>(
 }
 
 fn assigned<K: BucketBacked>(cache: &ResourceCache, bucket: &Object<K>) -> AssignedBucket {
+    // A program would take the answer of an empty store for the truth.
+    let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
     let owner = cache
         .get::<ApplicationSpec>(bucket.id())
+        .filter(|_| store.is_none_or(|store| !bucket.status.is_lost(store)))
         .map(|application| &application.metadata)
         .filter(|owner| owner.deleted_at.is_none() && bucket.metadata.deleted_at.is_none());
 
@@ -131,9 +134,7 @@ pub fn s3_gateways(cache: &ResourceCache, application: &str, dc: &DcId) -> Optio
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE)?;
     let region = |dc: &DcId| cache.datacenters.get(dc).map(|record| &record.spec.region);
     let mut hosts: Vec<_> = store
-        .spec
-        .hosts
-        .iter()
+        .serving_hosts()
         .filter_map(|host| cache.hosts.get(host))
         .collect();
     hosts.sort_by_key(|host| (host.spec.dc != *dc, region(&host.spec.dc) != region(dc)));

@@ -282,4 +282,9 @@ impl Assignment {
 
         Some((host, host.socket(placement.port)))
     }
+
+    /// Like [`Self::replica`], for the replica on `host`.
+    pub fn replica_on(&self, unit: &UnitId, host: &HostId) -> Option<(&HostSpec, SocketAddr)> {
+        self.replica(unit, self.units.get(unit)?.status.replica_on(host)?)
+    }
 }

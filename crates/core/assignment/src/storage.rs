@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dujiang_api::storage::bucket::{BucketPhase, BucketUsage};
-use dujiang_api::storage::object_store::S3Service;
+use dujiang_api::storage::object_store::{RecoveryStage, S3Service, StoreRecovery};
 use dujiang_types::HostId;
 use dujiang_types::versioned_secret::VersionedSecret;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// What a host of the object store needs to run its part: the key, the other hosts, the backend and the buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageAssignment {
-    /// The UID of the `ObjectStore`.
+    /// The UID of the `ObjectStore`, followed by its generation after a recovery.
     pub uid: String,
     /// The key from which the credentials of SeaweedFS are derived.
     pub key: VersionedSecret,
@@ -23,11 +23,20 @@ pub struct StorageAssignment {
     pub s3: Option<S3Service>,
     /// All buckets of the object store, with their owners and quotas, by bucket UID.
     pub buckets: BTreeMap<String, AssignedBucket>,
+    /// The last recovery of the store, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<StoreRecovery>,
 }
 
 impl StorageAssignment {
     /// The name of the file, in the S3 gateway's directory, to which the agent writes this assignment.
     pub const FILE: &str = "assignment.json";
+
+    /// The host with the only master, while a recovered store has not grown back to all hosts.
+    pub fn founder(&self) -> Option<&HostId> {
+        let recovery = self.recovery.as_ref()?;
+        (recovery.stage != RecoveryStage::Complete).then_some(&recovery.founder)
+    }
 }
 
 /// One bucket in the assignment of an object store's host, with its quota and who may use it.

@@ -184,6 +184,8 @@ pub enum Feature {
     S3Addressing,
     /// An earlier server chooses a singleton's successor without asking the peers.
     SingletonPromises,
+    /// An earlier agent would mix a recovered object store with the old one.
+    StoreRecovery,
     /// An earlier agent mounts a volume without a look at the last writer's unfinished writes.
     VolumeTakeover,
 }
@@ -207,6 +209,7 @@ impl Feature {
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
+            Self::StoreRecovery => ([0, 3, 0], "the recovery of the object store"),
             Self::VolumeTakeover => ([0, 3, 0], "a volume's quick takeover"),
         }
     }

@@ -199,7 +199,7 @@ fn wait(reason: impl Into<String>) -> Step {
 /// state, the lease, the promises and the time.
 #[derive(Debug, Clone, Copy)]
 pub struct AgentView<'a> {
-    /// The agent's data center.
+    /// The replica's name in the unit's record: the agent's data center, unless the replica is a stand-in.
     pub dc: &'a DcId,
     /// The latest record of the unit that this agent process has seen, if any.
     pub unit: Option<&'a Unit>,

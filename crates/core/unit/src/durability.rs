@@ -28,12 +28,12 @@ pub fn settle_failure_domain(unit: &mut Unit, has_witness: bool) -> bool {
         .iter()
         .filter_map(|dc| unit.status.placement.get(dc));
     let regions: BTreeSet<_> = placed.map(|placement| &placement.region).collect();
-    // A replica between two hosts has no region.
+    // A replica between two hosts has no region, and a stand-in is not in its own region.
     let is_unplaced = unit
         .spec
         .replicas
         .iter()
-        .any(|dc| !unit.status.placement.contains_key(dc));
+        .any(|dc| !unit.status.placement.contains_key(dc) || unit.status.is_stand_in(dc));
     let spans_regions = regions.len() > 1 || is_unplaced && before.1 == Some(FailureDomain::Region);
 
     let default = if has_witness && spans_regions && unit.spec.durability == Durability::Synchronous
@@ -69,10 +69,11 @@ pub(crate) fn may_acknowledge(
 }
 
 /// Whether a primary in `home` commits without a standby once the other region is lost, because its own region has no
-/// second replica.
+/// second data center with a replica.
 pub(crate) fn may_commit_alone(spec: &UnitSpec, status: &UnitStatus, home: &DcId) -> bool {
     let mut standbys = spec.replicas.iter().filter(|dc| *dc != home);
-    is_regional(spec, status) && standbys.all(|dc| may_acknowledge(spec, status, home, dc))
+    is_regional(spec, status)
+        && standbys.all(|dc| may_acknowledge(spec, status, home, dc) || status.is_stand_in(dc))
 }
 
 /// Determines whether a unit is fully replicated, and gives the reason. Fully replicated means that all eligible
@@ -111,12 +112,15 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
         .flat_map(|claim| &claim.set.members)
         .find(|dc| !is_eligible(dc))
     {
-        return (
-            ConditionStatus::False,
-            format!(
+        let reason = match status.host_in(dc).filter(|_| status.is_stand_in(dc)) {
+            Some(host) => format!(
+                "{host} stands in for {dc} in the primary's data center; the loss of that data center can lose commits"
+            ),
+            None => format!(
                 "{dc} is in the sync set, but shares the primary's region; the loss of that region can lose commits"
             ),
-        );
+        };
+        return (ConditionStatus::False, reason);
     }
 
     let missing: Vec<&str> = spec

@@ -22,6 +22,7 @@ pub mod restart;
 pub mod rpo;
 pub mod safety;
 pub mod singleton_lease;
+pub mod stand_in;
 pub mod timing;
 mod view;
 

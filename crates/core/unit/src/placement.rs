@@ -1,6 +1,7 @@
 //! Chooses the host and port of a replica by free capacity.
 //!
-//! A unit has at most one replica per data center, so two of its replicas never share a failure domain.
+//! A unit has one replica per data center, so two of its replicas share a failure domain only while one is a
+//! [stand-in](crate::stand_in).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,6 +174,7 @@ impl Scheduler {
             port,
             region: host.region.clone(),
             evicting: false,
+            stands_in_at: None,
         })
     }
 }

@@ -217,7 +217,9 @@ fn complete_until(view: &View, progress: &LagTracker, dc: &DcId) -> Option<Times
 /// Why a primary in `to` could not commit after the loss of the home: no other reachable replica may be its standby.
 fn missing_standby(view: &View, to: &DcId) -> Option<String> {
     let spec = &view.unit.spec;
-    let has_standby = view.others().any(|dc| dc != to && view.fresh(dc).is_some());
+    let has_standby = view
+        .others()
+        .any(|dc| dc != to && view.is_elsewhere(dc) && view.fresh(dc).is_some());
     let needs_standby = spec.durability == Durability::Synchronous
         && !may_commit_alone(spec, &view.unit.status, to);
 
@@ -269,6 +271,7 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
     } else {
         // Operators would promote the most advanced standby that they can reach.
         view.others()
+            .filter(|dc| view.is_elsewhere(dc))
             .filter(|dc| view.fresh(dc).is_some_and(|report| !is_unusable(report)))
             .filter_map(|dc| complete_until(view, progress, dc))
             .max()

@@ -329,6 +329,16 @@ impl View<'_> {
             .is_some_and(|placement| placement.evicting)
     }
 
+    /// Whether the replica is a stand-in that must leave the sync set, even if commits then have one copy.
+    pub(crate) fn is_leaving_stand_in(&self, dc: &DcId) -> bool {
+        self.is_evicting(dc) && self.unit.status.is_stand_in(dc)
+    }
+
+    /// Whether the replica would survive the loss of the home's data center.
+    pub(crate) fn is_elsewhere(&self, dc: &DcId) -> bool {
+        *self.unit.status.location_of(dc) != self.unit.status.home
+    }
+
     pub(crate) fn home_standbys(&self) -> Option<&BTreeMap<DcId, StandbyReport>> {
         match &self.fresh(&self.unit.status.home)?.state {
             ReplicaState::Primary {

@@ -410,9 +410,10 @@ impl Agent {
     /// the exchanged database. Does nothing while the passwords are missing, or while the other replica of that
     /// exchange must still stop; the caller tries again later.
     async fn start_driver(&mut self, resources: &ResourceCache, name: &UnitId, unit: &Unit) {
-        let dc = self.shared.options.dc.clone();
+        let host = self.shared.options.host.clone();
         let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
-        let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, &dc)) else {
+        let (Some(keyring), Some((_, address))) = (keyring, resources.replica_on(name, &host))
+        else {
             return;
         };
 
@@ -463,7 +464,7 @@ impl Agent {
         let (handle, task) = driver::spawn(settings, failure, self.context.clone());
 
         // Any promise of this home went to a primary before the exchange, whose fence is closed.
-        if pending.is_some() && status.is_exchanging() && status.home == dc {
+        if pending.is_some() && status.is_exchanging() && status.is_home(&host) {
             handle.clear_promises();
         }
 

@@ -193,7 +193,16 @@ async fn recover(
         Some(format!("{name}: {}", view.waiting))
     };
     let blocked = context.wait_for(WAIT_TIMEOUT, undecided).await?;
-    let parent = run_approved(context, &RecoverUnits { hosts }, approver).await?;
+    let parent = run_approved(
+        context,
+        &RecoverUnits {
+            hosts,
+            services: [].into(),
+            restore_files: false,
+        },
+        approver,
+    )
+    .await?;
 
     for child in context
         .client

@@ -39,8 +39,9 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// and a refusal at `close` could go unnoticed. Only instances that fill the last room at the same time keep using this
 /// margin, which is the disk space in which an instance buffers its open files.
 const OVERDRAFT_BYTES: u64 = 2 << 30;
-const NO_BUCKET: Error =
-    Error::AccessDenied("the application has no bucket; declare `bucket` in dujiang.yaml");
+const NO_BUCKET: Error = Error::AccessDenied(
+    "the application has no bucket, or the bucket awaits its restore; see `dujiang get buckets`",
+);
 
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
     let readiness = |State(gateway): State<Arc<Gateway>>,

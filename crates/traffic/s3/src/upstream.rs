@@ -54,6 +54,8 @@ pub(crate) struct Upstream {
 struct SeaweedFs {
     filer: SocketAddr,
     hosts: Vec<IpAddr>,
+    /// Whether a volume without files needs two copies too. New masters learn the highest volume number from any two hosts.
+    counts_empty_volumes: bool,
 }
 
 /// The response of a SeaweedFS volume server to `GET /status`, which lists the volumes on that host.
@@ -166,6 +168,7 @@ impl Upstream {
             seaweedfs: Some(SeaweedFs {
                 filer: SocketAddr::new(address, ports::FILER),
                 hosts: assignment.hosts.values().copied().collect(),
+                counts_empty_volumes: assignment.founder().is_some(),
             }),
             is_seaweedfs: OnceCell::from(true),
         })
@@ -322,7 +325,8 @@ impl Upstream {
     /// volume server does not answer.
     pub(crate) async fn unreplicated_volumes(&self) -> Option<usize> {
         let mut file_counts = BTreeMap::<u32, Vec<u64>>::new();
-        for host in &self.seaweedfs.as_ref()?.hosts {
+        let seaweedfs = self.seaweedfs.as_ref()?;
+        for host in &seaweedfs.hosts {
             let request = self.client.get(format!(
                 "https://{}/status",
                 SocketAddr::new(*host, ports::VOLUME)
@@ -340,7 +344,7 @@ impl Upstream {
         Some(
             file_counts
                 .values()
-                .filter(|copies| matches!(copies.as_slice(), [files] if *files > 0))
+                .filter(|copies| matches!(copies.as_slice(), [files] if *files > 0 || seaweedfs.counts_empty_volumes))
                 .count(),
         )
     }

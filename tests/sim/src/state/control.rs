@@ -105,6 +105,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
                 port: 5_401,
                 region: region_id(dc),
                 evicting: false,
+                stands_in_at: None,
             },
         )
     };

@@ -164,7 +164,7 @@ fn standby_routes(cache: &ResourceCache, unit: &Unit) -> Vec<StandbyRoute> {
     let standbys = status
         .placement
         .iter()
-        .filter(|(dc, _)| **dc != status.home);
+        .filter(|(dc, _)| **dc != status.home && !status.is_stand_in(dc));
     let mut routes: Vec<StandbyRoute> = standbys
         .filter_map(|(dc, placement)| {
             Some(StandbyRoute {

@@ -191,7 +191,8 @@ fn serving(cluster: &Cluster, cache: &ResourceCache, observed: &Observed, unit: 
     let timing = Timing::of(unit.status.timing);
     let is_fresh = |at| cluster.age_ms(at) <= timing.fresh_ms;
     let is_available = |dc: &&DcId| {
-        let Some(host) = unit.status.host_in(dc) else {
+        let host = unit.status.host_in(dc);
+        let Some(host) = host.filter(|_| !unit.status.is_stand_in(dc)) else {
             return observed
                 .data_centers
                 .get(*dc)

@@ -6,6 +6,7 @@ use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::command::BackupVolume;
 use dujiang_api::storage::bucket::{BucketBacked, BucketPhase, BucketSpec, storage_uid};
+use dujiang_api::storage::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::storage::replicated_volume::ReplicatedVolumeSpec;
 use dujiang_assignment::volume_task::VolumeAction;
 use dujiang_control_core::backup_history::retention;
@@ -168,6 +169,13 @@ async fn back_up<K: BucketBacked>(
     };
 
     let cluster = &ctx.cluster.clone();
+    let store = cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
+    if files.status.is_lost(&store) {
+        return Err(rejected(
+            "the object store was replaced, and this data awaits its restore",
+        ));
+    }
+
     let uid = storage_uid(&files);
     let mut backup = match task::poll(
         cluster,

@@ -2,6 +2,7 @@
 //! The code is generic over both kinds, and calls either resource `files`.
 
 pub(crate) mod backup;
+pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod schedule;
 pub(crate) mod task;

@@ -367,13 +367,8 @@ pub(crate) async fn run<K: BucketBacked>(
             ("restoring", reason)
         }
         VolumeStep::Switch if is_staged => {
-            let replaced = storage_uid(&files).clone();
-            let status = &mut files.status;
-            status.inactive_copies.remove(&copy);
-            status.replaced_copy = Some(replaced.clone());
-            status.inactive_copies.insert(replaced, BucketPhase::Active);
-            status.active_copy = Some(copy);
-            status.backup_scheduled_at = None;
+            let store = ctx.cluster.require::<ObjectStoreSpec>(OBJECT_STORE).await?;
+            switch(&mut files, copy, &store);
             let reason = format!("the restored copy replaces the {}", K::FIELD);
             ("switching", reason)
         }
@@ -391,6 +386,29 @@ pub(crate) async fn run<K: BucketBacked>(
 
     ctx.txn.save(&files)?;
     Ok(Progress::Waiting)
+}
+
+/// Makes `copy` the active copy. The replaced copy awaits its backup, unless it was lost with an earlier store.
+pub(super) fn switch<K: BucketBacked>(
+    files: &mut Object<K>,
+    copy: String,
+    store: &Object<ObjectStoreSpec>,
+) {
+    let replaced = storage_uid(files).clone();
+    let status = &mut files.status;
+    status.inactive_copies.remove(&copy);
+    if status.is_lost(store) {
+        let others = status.inactive_copies.values_mut();
+        others.for_each(|phase| *phase = BucketPhase::Erasing);
+        (status.replaced_copy, status.backup_failure) = (None, None);
+    } else {
+        status.replaced_copy = Some(replaced.clone());
+        status.inactive_copies.insert(replaced, BucketPhase::Active);
+    }
+
+    status.set_store(store);
+    status.active_copy = Some(copy);
+    status.backup_scheduled_at = None;
 }
 
 /// Discards the copy of a restore that has failed before its switch.
@@ -455,7 +473,7 @@ async fn fill<K: BucketBacked>(
         let application = ctx.cluster.require::<ApplicationSpec>(files.id()).await?;
         let own_hosts = application.status.placement.keys();
 
-        if let Some(host) = store.spec.hosts.iter().chain(own_hosts).find(is_silent) {
+        if let Some(host) = store.serving_hosts().chain(own_hosts).find(is_silent) {
             let reason = format!(
                 "waiting for {host}, which can write to the bucket; if that host is powered off, cancel this operation, and start it again with --fenced"
             );
@@ -486,7 +504,7 @@ async fn await_writers<K: BucketBacked>(
     let application = cluster.require::<ApplicationSpec>(files.id()).await?;
     let holder = application.status.singleton.and_then(|status| status.host);
 
-    for host in &store.spec.hosts {
+    for host in store.serving_hosts() {
         let may_write = match work_report(cluster, host).and_then(|report| report.storage.clone()) {
             Some(report) => files
                 .status

@@ -12,6 +12,7 @@ mod failover;
 mod force_promote;
 mod move_unit;
 mod rebuild;
+mod recover_other_data;
 mod recover_units;
 mod repair_member;
 mod suspend_sync;

@@ -1,7 +1,8 @@
 //! The `recover-units` workflow: makes all units serve without the hosts that were lost, after one four-eyes approval.
 //!
 //! The workflow starts a `force-promote` and a `suspend-sync` as child operations for each unit that needs them. Each
-//! child checks its own preconditions, and its evidence records the unit's potential data loss.
+//! child checks its own preconditions, and its evidence records the unit's potential data loss. Services, buckets
+//! and volumes are recovered by child operations too.
 //!
 //! For example, the hosts of chengdu-1 and chengdu-2 are lost. unit-1 had its primary in chengdu-1, so it needs a
 //! forced promotion in guiyang-1, and must then commit without a standby. unit-3 already has its primary in guiyang-1,
@@ -29,21 +30,32 @@ use dujiang_unit::safety::Rule;
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{APPROVAL_TTL, log_bounded, unit_operation};
+use super::recover_other_data::{self, Children};
 use super::{force_promote, suspend_sync};
 
 /// The maximum number of child operations that one store transaction starts, and of units that one message describes.
 const BATCH_MAX: usize = 32;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecoverStep {
+    Units,
+    OtherData,
+}
+
 pub(super) struct RecoverUnitsWorkflow;
 
 impl Workflow for RecoverUnitsWorkflow {
     type Params = RecoverUnits;
-    type Step = ();
-    type State = ();
+    type Step = RecoverStep;
+    type State = Option<Children>;
 
-    const STEPS: &'static [Step<()>] =
-        &[Step::new((), "recover").timeout_s(600).point_of_no_return()];
+    const STEPS: &'static [Step<RecoverStep>] = &[
+        Step::new(RecoverStep::Units, "recover")
+            .timeout_s(600)
+            .point_of_no_return(),
+        Step::new(RecoverStep::OtherData, "recover-other-data"),
+    ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
     const EVIDENCE: bool = false;
@@ -75,10 +87,14 @@ impl Workflow for RecoverUnitsWorkflow {
             }
         }
 
+        // These risks are never abridged, because no report lists their losses afterwards.
+        let others = recover_other_data::risks(&ctx.cluster, params).await?;
+        let risks = [abridge(&risks)].into_iter().chain(others);
+
         let summary = format!(
             "serve without {}, and give up the commits that only they hold; {}",
             join(&params.hosts),
-            abridge(&risks)
+            Vec::from_iter(risks).join("; ")
         );
         Ok(Admission {
             rules: vec![Rule::NothingLost.rejects(&summary)],
@@ -89,14 +105,22 @@ impl Workflow for RecoverUnitsWorkflow {
     async fn run(
         ctx: &mut Context,
         params: &RecoverUnits,
-        (): (),
+        step: RecoverStep,
         operation: &mut Operation,
-        (): &mut (),
+        children: &mut Option<Children>,
     ) -> ApiResult<Progress> {
+        let children = children.get_or_insert_default();
+        ctx.retry_after = Some(RETRY_INTERVAL);
+        if step == RecoverStep::OtherData {
+            return recover_other_data::finish(&ctx.cluster, operation, children).await;
+        }
+        if recover_other_data::start_next(ctx, params, operation, children).await? {
+            return Ok(Progress::Waiting);
+        }
+
         let cache = ctx.cluster.unguarded_snapshot();
         let now = ctx.cluster.now();
-        let mut pending = Vec::new();
-        let mut manual = Vec::new();
+        let (mut pending, mut manual) = (Vec::new(), Vec::new());
 
         for (id, unit) in &cache.units {
             match decide(&ctx.cluster, unit, params) {
@@ -115,7 +139,6 @@ impl Workflow for RecoverUnitsWorkflow {
             if ctx.txn.writes.is_empty() {
                 wait(operation, pending.swap_remove(0), now);
             }
-            ctx.retry_after = Some(RETRY_INTERVAL);
             return Ok(Progress::Waiting);
         }
 

@@ -8,7 +8,7 @@ pub mod upgrade;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_types::error::{Code, Problem};
-use dujiang_types::ids::{DcId, Epoch, HostId, RegionId, Revision, UnitId};
+use dujiang_types::ids::{AppId, DcId, Epoch, HostId, RegionId, Revision, UnitId};
 use dujiang_types::keys::{RevokeHostKey, RotateKeys};
 use dujiang_types::rule::Verdict;
 use dujiang_types::scope::ScopeLevel;
@@ -527,6 +527,17 @@ params! {
     /// Makes all units serve without lost hosts, by forced promotion and suspended synchronous replication. Requires approval.
     RecoverUnits = "recover-units", |_params| Target::new("platform", "all"), {
         /// The hosts that are lost, and without which the units must serve. None of them may still be reporting.
+        pub hosts: BTreeSet<HostId>,
+        /// The services, and the applications with members, whose last member shall continue alone.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        pub services: BTreeSet<AppId>,
+        /// Whether to replace the object store, and to restore all buckets and volumes from their last backups.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub restore_files: bool,
+    }
+    /// Replaces an object store that has lost its majority, and restores all buckets and volumes. Part of `recover-units`.
+    RecoverFiles = "recover-files", |_params| Target::new("platform", "files"), {
+        /// The hosts that are lost.
         pub hosts: BTreeSet<HostId>,
     }
     /// Moves every unit whose `spec.home` is in a region back to that data center, one at a time.

@@ -3,6 +3,7 @@
 pub mod controller;
 pub mod diagnosis;
 mod problems;
+pub mod regions;
 pub mod summary;
 pub mod verdict;
 
@@ -54,6 +55,9 @@ pub struct Status {
     /// The services, members, durable caches, volumes and buckets whose backups fail or are overdue.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backup_faults: Vec<BackupFault>,
+    /// Everything that would not continue by itself after the loss of a region.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub region_risks: Vec<regions::RegionRisk>,
     /// The status of every host, such as whether its agent reports, by name.
     #[serde(default)]
     pub hosts: BTreeMap<HostId, HostView>,

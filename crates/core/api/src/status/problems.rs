@@ -40,6 +40,7 @@ impl Status {
         self.applications.retain(|_, view| includes(&view.scope));
         self.units.retain(|_, view| includes(view.unit.scope()));
         self.backup_faults.retain(|fault| includes(&fault.scope));
+        self.region_risks.retain(|risk| includes(&risk.scope));
         self.operations
             .retain(|operation| includes(operation.scope()));
         self.summary = Summary::of(self);
@@ -171,7 +172,10 @@ fn healthy_headline(status: &Status) -> String {
         ),
         (None, None) => match units.iter().find(|view| lacks_backup(view)) {
             Some(view) => format!("{} awaits its first backup", view.unit.path()),
-            None => "no data at risk".to_owned(),
+            None => match status.region_risks.first() {
+                Some(risk) => format!("the loss of {} could lose data", risk.region),
+                None => "no data at risk".to_owned(),
+            },
         },
     };
 
@@ -484,6 +488,8 @@ mod tests {
             (vec![no_backup()], Healthy, "The unit is serving; unit-1 awaits its first backup"),
             (vec![("units/unit-1/rpo/at_risk_bytes", json!(null))], Healthy, "The unit is serving; unit-1 could lose data if a fails"),
             (vec![("units/unit-1/rpo/obstacle", json!("no standby"))], Healthy, "The unit is serving; unit-1 needs an operator if a fails"),
+            (vec![("region_risks", json!([{"region": "west", "subject": "bucket", "id": "a", "name": "a", "scope": "emei/web/production",
+                "cost": "since-backup"}]))], Healthy, "The unit is serving; the loss of west could lose data"),
             (vec![application("unavailable"), archiving()], Unavailable,
                 "Some customers cannot be served: emei/web/production/mobile has no ready instance; further problems: 1"),
             (vec![application("unavailable"), ("applications/mobile/dev_test", json!(true))], Degraded,

@@ -49,6 +49,28 @@ pub struct BucketStatus {
     /// The copies that a restore is filling (`pending`), has replaced (`active`) or has discarded (`erasing`), by UID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inactive_copies: BTreeMap<String, BucketPhase>,
+    /// The generation of the object store that has the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_generation: Option<u32>,
+}
+
+impl BucketStatus {
+    /// Whether the data is in a store that has been replaced, so that only a restore brings the data back.
+    pub fn is_lost(&self, store: &Object<ObjectStoreSpec>) -> bool {
+        self.phase == BucketPhase::Active && self.store_generation.unwrap_or(0) < store.generation()
+    }
+
+    /// Notes that the active copy is in `store`.
+    pub fn set_store(&mut self, store: &Object<ObjectStoreSpec>) {
+        self.store_generation = Some(store.generation()).filter(|generation| *generation > 0);
+    }
+
+    /// The last backup of the files that are in use, as opposed to files that a restore has replaced.
+    pub fn last_own_backup(&self) -> Option<&FileBackup> {
+        self.backups
+            .iter()
+            .rfind(|backup| backup.replaced_at.is_none())
+    }
 }
 
 /// The UID under which the object store keeps the current data of a bucket or a volume.
@@ -60,7 +82,7 @@ pub fn storage_uid<K: BucketBacked>(resource: &Object<K>) -> &String {
         .unwrap_or(&resource.metadata.uid)
 }
 
-/// The lifecycle phase of a bucket. A bucket never returns to an earlier phase.
+/// The lifecycle phase of a bucket. A bucket returns to `pending` only if a recovery finds no backup of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BucketPhase {

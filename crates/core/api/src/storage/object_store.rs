@@ -81,6 +81,57 @@ pub struct ObjectStoreStatus {
     /// The versions of the root key `object-store` that each host must trust. A host uses the first version in its
     /// list.
     pub key_versions: BTreeMap<HostId, Vec<u32>>,
+    /// The last time that operators have replaced the store, because it had lost its majority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<StoreRecovery>,
+}
+
+/// A new, empty SeaweedFS that starts on one host, and grows back to all hosts. The earlier files stay on the disks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoreRecovery {
+    /// How often the store has been replaced.
+    pub generation: u32,
+    /// The surviving host on which the new store has started.
+    pub founder: HostId,
+    /// How far the store has grown back.
+    pub stage: RecoveryStage,
+}
+
+/// The stages of a [`StoreRecovery`], in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RecoveryStage {
+    /// Only the founder runs the store, and everything has one copy.
+    Alone,
+    /// All hosts are back, and receive copies. The founder still has the only master.
+    Joining,
+    /// The store again survives the loss of any host.
+    Complete,
+}
+
+impl Object<ObjectStoreSpec> {
+    /// How often the store has been replaced.
+    pub fn generation(&self) -> u32 {
+        let recovery = self.status.recovery.as_ref();
+        recovery.map_or(0, |recovery| recovery.generation)
+    }
+
+    /// The hosts that run the store now.
+    pub fn serving_hosts(&self) -> impl Iterator<Item = &HostId> {
+        let recovery = self.status.recovery.as_ref();
+        let alone = recovery.filter(|recovery| recovery.stage == RecoveryStage::Alone);
+        let hosts = self.spec.hosts.iter();
+        hosts.filter(move |host| alone.is_none_or(|recovery| recovery.founder == **host))
+    }
+
+    /// Whether SeaweedFS cannot serve without the hosts for which `is_lost` is true. False for an existing S3 service.
+    pub fn stops_without(&self, is_lost: impl Fn(&HostId) -> bool) -> bool {
+        let (lost, left): (Vec<_>, Vec<_>) = self.serving_hosts().partition(|host| is_lost(host));
+        let lacks_master = self.status.recovery.as_ref().is_some_and(|recovery| {
+            recovery.stage != RecoveryStage::Complete && is_lost(&recovery.founder)
+        });
+        self.spec.s3.is_none() && (lost.len() > left.len() || lacks_master)
+    }
 }
 
 impl Kind for ObjectStoreSpec {

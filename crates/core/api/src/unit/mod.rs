@@ -184,7 +184,7 @@ impl Unit {
 
     /// Whether the unit's primary is on `host`, and the unit has another replica to which the primary could move.
     pub fn has_movable_primary_on(&self, host: &HostId) -> bool {
-        self.status.host_in(&self.status.home) == Some(host) && self.spec.replicas.len() > 1
+        self.status.is_home(host) && self.spec.replicas.len() > 1
     }
 
     /// Whether the unit only receives a copy of another unit's data, and therefore has no commit of its own to lose.
@@ -372,6 +372,9 @@ pub struct Placement {
     /// Whether the replica must leave the sync set and then the host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evicting: bool,
+    /// The host's data center, if the replica is a stand-in: it runs in the surviving region, under the name of a lost data center.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stands_in_at: Option<DcId>,
 }
 
 /// The replacement of a unit's database by a copy. A replica that has seen only earlier epochs holds the replaced data.
@@ -541,6 +544,29 @@ impl UnitStatus {
         self.placement
             .values()
             .find(|placement| placement.host == *host)
+    }
+
+    /// The name of the replica on a host, which is the host's data center unless the replica is a stand-in.
+    pub fn replica_on(&self, host: &HostId) -> Option<&DcId> {
+        let mut placements = self.placement.iter();
+        placements.find_map(|(dc, placement)| (placement.host == *host).then_some(dc))
+    }
+
+    /// Whether `host` has the replica that is the primary, or is being promoted.
+    pub fn is_home(&self, host: &HostId) -> bool {
+        self.host_in(&self.home) == Some(host)
+    }
+
+    /// The data center in which the replica with this name runs.
+    pub fn location_of<'a>(&'a self, replica: &'a DcId) -> &'a DcId {
+        let placement = self.placement.get(replica);
+        let elsewhere = placement.and_then(|placement| placement.stands_in_at.as_ref());
+        elsewhere.unwrap_or(replica)
+    }
+
+    /// Whether the replica with this name runs outside the data center of that name.
+    pub fn is_stand_in(&self, replica: &DcId) -> bool {
+        self.location_of(replica) != replica
     }
 
     /// Whether the replica in a data center is in the same region as the home.

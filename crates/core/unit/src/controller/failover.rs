@@ -4,7 +4,8 @@
 //! create a second primary nor lose an acknowledged commit. The steps are:
 //!
 //! 1. **Detect** ([`lost_home`]). The home reports that its primary has stopped. Or the home's lease has expired or
-//!    its server [refuses the standbys](crate::fencing), no replica has promised to extend the lease, and the reachable standbys can prove that nothing would be lost.
+//!    its server [refuses the standbys](crate::fencing), no replica has promised to extend the lease, and the reachable
+//!    standbys can prove that nothing would be lost.
 //! 2. **Begin the election.** The epoch rises, and the phase becomes `Electing`. Each agent stops streaming and reports
 //!    its final WAL position.
 //! 3. **Elect** ([`elect`]). When the old primary can answer nobody, the controller chooses a replica that provably
@@ -185,7 +186,7 @@ pub fn force(unit: &Unit, to: &DcId, operation: OperationId) -> UnitStatus {
 /// Returns the standby that provably holds every acknowledged commit, or the reason why no standby does. The result is
 /// a forecast from current reports; a real election uses the final positions of detached replicas.
 pub fn proven_candidate(view: &View) -> Result<DcId, CandidateError> {
-    let complete = complete_now(view, |_| true)?;
+    let complete = complete_now(view, |_, _| true)?;
     longest(view, complete.into_iter()).ok_or(CandidateError::Unreachable)
 }
 
@@ -195,7 +196,7 @@ pub fn proven_candidate(view: &View) -> Result<DcId, CandidateError> {
 /// Flap protection is considered only for units with the strict failover policy. For other units, flap protection never
 /// blocks a failover after the loss of a whole data center.
 pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
-    let complete = complete_now(view, can_detach)
+    let complete = complete_without_data_center(view)
         .map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
     let blocker = complete.iter().find_map(|dc| could_serve(view, dc).err());
     let fit = complete
@@ -215,6 +216,7 @@ pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
             .is_some_and(|standby| standby.streaming && standby.lag_bytes <= IN_TRANSIT_BYTES_MAX)
     };
     Ok(followers_in_home_region(view)
+        .filter(|dc| view.is_elsewhere(dc))
         .find(is_caught_up)
         .cloned()
         .unwrap_or(most_advanced))
@@ -222,7 +224,13 @@ pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
 
 /// Whether the standbys could prove, in an election now, that one of them holds every acknowledged commit.
 pub(crate) fn can_prove_no_loss(view: &View) -> bool {
-    complete_now(view, can_detach).is_ok_and(|complete| !complete.is_empty())
+    complete_without_data_center(view).is_ok_and(|complete| !complete.is_empty())
+}
+
+fn complete_without_data_center(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
+    complete_now(view, |dc, report| {
+        view.is_elsewhere(dc) && can_detach(report)
+    })
 }
 
 /// Whether a standby runs and responds, so that it could report its final WAL position in an election.
@@ -280,14 +288,14 @@ fn is_following(report: &ReplicaReport) -> bool {
 /// standby for which `takes_part` is true detaches at its current WAL position.
 fn complete_now(
     view: &View,
-    takes_part: fn(&ReplicaReport) -> bool,
+    takes_part: impl Fn(&DcId, &ReplicaReport) -> bool,
 ) -> Result<BTreeSet<DcId>, Unproven> {
     let fresh: BTreeMap<DcId, Detached> = view
         .others()
         .filter_map(|dc| {
             let report = view
                 .fresh(dc)
-                .filter(|report| !is_unusable(report) && takes_part(report))?;
+                .filter(|report| !is_unusable(report) && takes_part(dc, report))?;
             // A former primary's data is sufficient proof for its own epoch, so the proof needs `primary_epoch`.
             let DataState::Present { primary_epoch } = report.data else {
                 return None;

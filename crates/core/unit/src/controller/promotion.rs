@@ -26,6 +26,7 @@ use super::{mismatch, unverified};
 use crate::durability::may_acknowledge;
 use crate::election::Detached;
 use crate::safety::record_failover;
+use crate::stand_in;
 use crate::view::View;
 
 /// Whether the promoted replica is known to hold every acknowledged commit.
@@ -124,6 +125,7 @@ pub(super) fn promote(
         ..before
     };
     mismatch::close_if_found(view, &mut status);
+    stand_in::take_over(&mut status);
 
     change(view, status, reason)
         .update_operation(OperationState::Running)

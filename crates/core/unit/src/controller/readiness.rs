@@ -17,7 +17,7 @@ pub fn move_rejection(view: &View, to: &DcId) -> Option<RuleViolation> {
 fn not_ready(view: &View, to: &DcId) -> Option<String> {
     let spec = &view.unit.spec;
     let status = &view.unit.status;
-    if !spec.replicas.contains(to) {
+    if !spec.replicas.contains(to) || status.is_stand_in(to) {
         return Some(format!("{to} holds no replica of the unit"));
     }
     if status.home == *to {

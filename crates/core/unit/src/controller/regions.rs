@@ -5,6 +5,7 @@
 //! | Streams | A standby there | Either region has every commit |
 //! | Is lost, and the home's region has a standby | That standby | Two data centers have every commit |
 //! | Is lost, and the home's region has no other replica | Nobody | Nothing without the home |
+//! | Is lost, and a [stand-in](crate::stand_in) streams | The stand-in | Two hosts have every commit |
 //!
 //! Each weaker claim is recorded before it applies, and only the side that has the control store's quorum can record.
 //!
@@ -61,9 +62,10 @@ pub(super) fn commits_alone(view: &View, memory: &ControllerState) -> bool {
 
     status.phase != Phase::Initializing
         && may_commit_alone(&view.unit.spec, status, &status.home)
-        && view
-            .others()
-            .all(|dc| !is_streaming(view, dc) && (memory.is_silent(view, dc) || is_cut_off(dc)))
+        && view.others().all(|dc| {
+            view.is_leaving_stand_in(dc)
+                || !is_streaming(view, dc) && (memory.is_silent(view, dc) || is_cut_off(dc))
+        })
 }
 
 fn is_streaming(view: &View, dc: &DcId) -> bool {

@@ -59,7 +59,9 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
 
     let is_ready = |dc: &DcId| {
         // The primary's report may predate the release of a replica's host.
-        let is_placed = view.unit.spec.replicas.contains(dc) && status.placement.contains_key(dc);
+        let is_placed = view.unit.spec.replicas.contains(dc)
+            && status.placement.contains_key(dc)
+            && !view.is_leaving_stand_in(dc);
         let lag_bytes = standbys.get(dc).map(|standby| standby.lag_bytes);
         is_placed && streaming.contains(dc) && lag_bytes <= Some(view.timing.join_lag_bytes_max)
     };
@@ -115,7 +117,11 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
 pub(super) fn release_host(view: &View) -> Option<Decision> {
     view.home_standbys()?;
     let mut status = view.unit.status.clone();
-    let is_leaving = |dc: &&DcId| view.is_evicting(dc) || !view.unit.spec.replicas.contains(*dc);
+    // A stand-in keeps its host until it has another, because a replica without a host is in no region.
+    let is_leaving = |dc: &&DcId| {
+        view.is_evicting(dc) && !view.is_leaving_stand_in(dc)
+            || !view.unit.spec.replicas.contains(*dc)
+    };
     let dc = view
         .unit
         .status

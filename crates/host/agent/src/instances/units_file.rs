@@ -43,7 +43,7 @@ pub(crate) fn build(
                 password_generation,
                 application,
                 slots: unit.slots.clone(),
-                home: record.status.home == host.dc,
+                home: record.status.is_home(local),
                 incoming: resources.is_incoming(name, &host.dc),
             });
         } else if let Some(slot) = unit.slots.iter().map(|range| range.first).min() {

@@ -6,78 +6,47 @@
 //! `weed/filer/filer.go` and `meta_aggregator.go`.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use dujiang_api::storage::object_store::ports;
 use dujiang_assignment::StorageAssignment;
-use dujiang_pki::StorageKey;
-use dujiang_types::error::chain;
-use serde_json::{Value, json};
+use serde_json::json;
+
+use super::metadata::{Metadata, insist};
 
 const ID_KEY: &str = "filer.store.id";
 const ID: i32 = 1;
 /// The keys with the time from which a filer replays a peer's changes: `Meta`, and the peer's ID.
 const OFFSET_KEYS: [&str; 2] = ["Meta", "Metb"];
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns once the store has an ID. Waits for as long as the etcd member at `address` has no quorum.
 pub(super) async fn establish(assignment: &StorageAssignment, address: IpAddr) {
-    while let Err(error) = attempt(assignment, address).await {
-        tracing::debug!(
-            error = chain(&error),
-            "the object store's metadata is not available yet"
-        );
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
+    insist(|| attempt(assignment, address)).await;
 }
 
 async fn attempt(assignment: &StorageAssignment, address: IpAddr) -> io::Result<()> {
-    let builder = StorageKey(assignment.key.clone())
-        .http_client(address)
-        .map_err(io::Error::other)?;
-    let client = builder
-        .timeout(REQUEST_TIMEOUT)
-        .build()
-        .map_err(io::Error::other)?;
-    let call = async |method: &str, body: Value| {
-        let url = format!(
-            "https://{}/v3/kv/{method}",
-            SocketAddr::new(address, ports::ETCD)
-        );
-        let answer = async {
-            client
-                .post(url)
-                .json(&body)
-                .send()
-                .await?
-                .error_for_status()?
-                .json::<Value>()
-                .await
-        };
-        answer.await.map_err(io::Error::other)
-    };
-
+    let etcd = Metadata::new(assignment, address, address)?;
     let key = BASE64_STANDARD.encode(ID_KEY);
     let is_missing =
         json!({"key": key, "target": "CREATE", "result": "EQUAL", "create_revision": 0});
     let put =
         json!({"request_put": {"key": key, "value": BASE64_STANDARD.encode(ID.to_be_bytes())}});
-    call("txn", json!({"compare": [is_missing], "success": [put]})).await?;
+    etcd.call("kv/txn", json!({"compare": [is_missing], "success": [put]}))
+        .await?;
 
     // A filer that version 0.2 has started may still run with an ID of its own. Nothing must be replayed from it.
     let [first, end] = OFFSET_KEYS.map(|key| BASE64_STANDARD.encode(key));
-    let offsets = call(
-        "range",
-        json!({"key": first, "range_end": end, "keys_only": true}),
-    )
-    .await?;
+    let offsets = etcd
+        .call(
+            "kv/range",
+            json!({"key": first, "range_end": end, "keys_only": true}),
+        )
+        .await?;
     let never = BASE64_STANDARD.encode((i64::MAX / 2).to_be_bytes());
     for offset in offsets["kvs"].as_array().into_iter().flatten() {
-        call("put", json!({"key": offset["key"], "value": never})).await?;
+        etcd.call("kv/put", json!({"key": offset["key"], "value": never}))
+            .await?;
     }
     Ok(())
 }

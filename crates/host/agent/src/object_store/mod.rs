@@ -1,6 +1,8 @@
 //! Runs the host's share of the object store: an S3 gateway, and SeaweedFS unless an existing service is used.
 
 mod filer_identity;
+mod metadata;
+mod regrowth;
 mod seaweedfs;
 
 use std::collections::BTreeMap;
@@ -35,11 +37,24 @@ pub(crate) struct Storage {
     pub(crate) prepared: Option<Arc<StorageAssignment>>,
     /// The reason why the files of the current storage assignment are not written yet.
     failure: Option<String>,
-    /// The background task that stops the storage servers after a change of their key. Stopping takes seconds, for
+    /// The background task that stops the storage servers after a change of their key or their hosts. Stopping takes seconds, for
     /// which the main loop must not wait.
     stopping: Option<JoinHandle<()>>,
-    /// The assignment for which a task establishes the filers' identity, and that task until it has finished.
-    identity: Option<(Arc<StorageAssignment>, JoinSet<()>)>,
+    background: Option<Background>,
+}
+
+/// The tasks that belong to one configuration of SeaweedFS.
+#[derive(Debug)]
+struct Background {
+    assignment: Arc<StorageAssignment>,
+    /// The work that must have finished before the filer starts.
+    preparation: JoinSet<()>,
+    _copying: JoinSet<()>,
+}
+
+/// Whether the servers of `old` must stop before the servers of `new` start.
+fn needs_restart(old: &StorageAssignment, new: &StorageAssignment) -> bool {
+    old.key != new.key || old.recovery != new.recovery
 }
 
 impl Storage {
@@ -52,7 +67,7 @@ impl Storage {
             processes: ProcessSet::new(client),
             failure: None,
             stopping: None,
-            identity: None,
+            background: None,
             options,
             dir,
         }
@@ -75,7 +90,7 @@ impl Storage {
         let is_retry = self.failure.take().is_some();
         if resources.synced && assigned != self.prepared.as_ref() {
             let versions = assigned.zip(self.prepared.as_ref());
-            if versions.is_some_and(|(new, old)| new.key != old.key) && !is_retry {
+            if versions.is_some_and(|(new, old)| needs_restart(old, new)) && !is_retry {
                 self.begin_restart();
                 return;
             }
@@ -108,44 +123,59 @@ impl Storage {
                     "DUJIANG_STORAGE_KEYS".to_owned(),
                     format!("{:?}", assignment.key.numbers()),
                 );
+                if let Some(recovery) = &assignment.recovery {
+                    let stage = format!("{:?}", recovery.stage);
+                    spec.env.insert("DUJIANG_STORAGE_STAGE".to_owned(), stage);
+                }
             }
         }
 
-        let has_identity = self.has_filer_identity(address);
+        let is_prepared = self.is_prepared(address);
         let desired = servers
             .into_iter()
             .map(|(spec, port)| DesiredProcess {
                 spec,
                 address: SocketAddr::new(address, port),
-                can_start: has_identity || port != ports::FILER,
+                can_start: is_prepared || port != ports::FILER,
                 revision: 0,
             })
             .collect();
         self.processes.apply(desired).await;
     }
 
-    /// Whether the filer may start. Otherwise the work of [`filer_identity`] begins or continues in the background.
-    fn has_filer_identity(&mut self, address: IpAddr) -> bool {
+    /// Whether the filer may start. Otherwise the work of [`regrowth`] and [`filer_identity`] begins or continues.
+    fn is_prepared(&mut self, address: IpAddr) -> bool {
         let Some(assignment) = self
             .prepared
             .clone()
             .filter(|assignment| assignment.s3.is_none())
         else {
+            self.background = None;
             return false;
         };
 
-        self.identity
-            .take_if(|(known, _)| known.uid != assignment.uid || known.key != assignment.key);
-        let (_, task) = self.identity.get_or_insert_with(|| {
-            let own = Arc::clone(&assignment);
-            let establish = async move { filer_identity::establish(&own, address).await };
-            (assignment, JoinSet::from_iter([establish]))
+        self.background.take_if(|known| {
+            known.assignment.uid != assignment.uid || needs_restart(&known.assignment, &assignment)
         });
-        task.try_join_next();
-        task.is_empty()
+        let background = self.background.get_or_insert_with(|| {
+            let dir = self.dir.join(&assignment.uid);
+            let copying = regrowth::copy_volumes(&self.options, &dir, &assignment, address);
+            let own = Arc::clone(&assignment);
+            let prepare = async move {
+                regrowth::join(&own, &dir, address).await;
+                filer_identity::establish(&own, address).await;
+            };
+            Background {
+                assignment,
+                preparation: JoinSet::from_iter([prepare]),
+                _copying: JoinSet::from_iter(copying),
+            }
+        });
+        background.preparation.try_join_next();
+        background.preparation.is_empty()
     }
 
-    /// Stops all storage processes in the background, so that a later `apply` starts them with a new key. The S3
+    /// Stops all storage processes in the background, so that a later `apply` starts them with a new configuration. The S3
     /// gateway stops first, so that it finishes its requests while sidecars turn to other hosts.
     fn begin_restart(&mut self) {
         let mut servers = self.processes.take_outdated(&[]);
@@ -155,7 +185,7 @@ impl Storage {
             .map(|(_, supervisor)| supervisor)
             .collect();
 
-        self.failure = Some("restarting with another key".to_owned());
+        self.failure = Some("restarting with another configuration".to_owned());
         self.stopping = Some(tokio::spawn(async move {
             if let Some(gateway) = gateway {
                 gateway.stop(GRACE).await;

@@ -14,15 +14,17 @@ use dujiang_pki::StorageKey;
 use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::files::{self, MODE_SECRET};
 use dujiang_service::process::{Priority, Spec};
+use dujiang_service::text_file;
+use dujiang_types::HostId;
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use serde_json::json;
 
 use crate::options::Options;
 
-/// The name of a marker file that makes the storage's etcd member join an existing cluster. An operator creates the
-/// file after adding a reinstalled host to that etcd cluster again.
-const REJOIN_FILE: &str = "rejoin";
+/// The file that makes the storage's etcd member join an existing cluster. The file lists the members, or is empty for all
+/// hosts. An operator creates the file after adding a reinstalled host to that etcd cluster again.
+pub(super) const REJOIN_FILE: &str = "rejoin";
 
 /// With less free space than this, a volume server makes all its volumes read-only.
 const FREE_GIB_MIN: u64 = 1;
@@ -43,6 +45,7 @@ const TLS_SECTIONS: [&str; 9] = [
 /// The content of SeaweedFS's `master.toml`. The master creates two volumes at a time for a bucket instead of the
 /// default six, and removes the change log and abandoned uploads after a day.
 const MASTER_CONFIG: &str = r#"[master.volume_growth]
+copy_1 = 2
 copy_2 = 2
 
 [master.maintenance]
@@ -71,7 +74,7 @@ pub(super) fn prepare(
     assignment: &StorageAssignment,
     address: IpAddr,
 ) -> io::Result<()> {
-    files::create_private_dir(&dir.join("master"))?;
+    files::create_private_dir(&dir.join(master_dir(assignment)))?;
     create_synchronous_dir(&dir.join("volumes"))?;
 
     let key = StorageKey(assignment.key.clone());
@@ -137,6 +140,15 @@ fn create_synchronous_dir(path: &Path) -> io::Result<()> {
         })
 }
 
+/// The masters of a store that has grown back start without the state of the founder's master.
+fn master_dir(assignment: &StorageAssignment) -> &'static str {
+    assignment.founder().map_or("master", |_| "first-master")
+}
+
+pub(super) fn peer_url(address: IpAddr) -> String {
+    format!("https://{}", SocketAddr::new(address, ports::ETCD_PEER))
+}
+
 /// Describes the SeaweedFS processes that the host at `address` should run, each with its port: an etcd member for
 /// metadata, a master, a volume server and a filer.
 pub(super) fn servers(
@@ -145,10 +157,12 @@ pub(super) fn servers(
     assignment: &StorageAssignment,
     address: IpAddr,
 ) -> Vec<(Spec, u16)> {
+    let has_master = |host: &HostId| assignment.founder().is_none_or(|founder| founder == host);
     let masters: Vec<String> = assignment
         .hosts
-        .values()
-        .map(|host| SocketAddr::new(*host, ports::MASTER).to_string())
+        .iter()
+        .filter(|(name, _)| has_master(name))
+        .map(|(_, host)| SocketAddr::new(*host, ports::MASTER).to_string())
         .collect();
     let masters = masters.join(",");
     let dc = &options.dc;
@@ -183,37 +197,41 @@ pub(super) fn servers(
     };
 
     // Replication 100 is a second copy in another data center. The master would serve its HTTP API on 127.0.0.1 without TLS.
+    let replication = if assignment.hosts.len() > 1 {
+        "100"
+    } else {
+        "000"
+    };
     let master = format!(
-        "-mdir=master -peers={masters} -defaultReplication=100 -volumeSizeLimitMB=1024 -disableHttp \
-         -raftHashicorp -resumeState -electionTimeout=4s -heartbeatInterval=2s"
+        "-mdir={} -peers={masters} -defaultReplication={replication} -volumeSizeLimitMB=1024 -disableHttp \
+         -raftHashicorp -resumeState -electionTimeout=4s -heartbeatInterval=2s",
+        master_dir(assignment)
     );
     let volume = format!(
         "-dir=volumes -master={masters} -dataCenter={dc} -max=8000 -minFreeSpace={FREE_GIB_MIN}GiB -preStopSeconds=0"
     );
     let filer = format!(
-        "-master={masters} -dataCenter={dc} -localSocket=filer.sock \
+        "-master={masters} -dataCenter={dc} -defaultReplicaPlacement={replication} -localSocket=filer.sock \
          -s3 -s3.port={} -s3.port.iceberg=0 -s3.iam=false -s3.config=s3.json -s3.localSocket=s3.sock \
          -s3.cert.file=member.pem -s3.key.file=member.pem -s3.cacert.file=ca.pem -s3.tlsVerifyClientCert",
         ports::S3
     );
 
-    let etcd = server(
-        "metadata",
-        "etcd",
-        &etcd_flags(options, dir, assignment, address),
-    );
+    let etcd = etcd_flags(options, dir, assignment, address).map(|flags| {
+        let etcd = server("metadata", "etcd", &flags);
+        (with_watchdog(options, etcd, None), ports::ETCD)
+    });
     let (filer, _) = weed("filer", ports::FILER, &filer);
     let etcd_address = SocketAddr::new(address, ports::ETCD);
 
-    vec![
-        (with_watchdog(options, etcd, None), ports::ETCD),
-        weed("master", ports::MASTER, &master),
-        weed("volume", ports::VOLUME, &volume),
-        (
-            with_watchdog(options, filer, Some(etcd_address)),
-            ports::FILER,
-        ),
-    ]
+    let mut servers = Vec::from_iter(etcd);
+    servers.extend(has_master(&options.host).then(|| weed("master", ports::MASTER, &master)));
+    servers.push(weed("volume", ports::VOLUME, &volume));
+    servers.push((
+        with_watchdog(options, filer, Some(etcd_address)),
+        ports::FILER,
+    ));
+    servers
 }
 
 /// Makes the kernel kill a server that stalls, or that waits for the server at `required`. Such a server could apply a
@@ -231,29 +249,30 @@ fn with_watchdog(options: &Options, server: Spec, required: Option<SocketAddr>) 
     }
 }
 
+/// `None` while this host must first be admitted to the cluster of a recovered store.
 fn etcd_flags(
     options: &Options,
     dir: &Path,
     assignment: &StorageAssignment,
     address: IpAddr,
-) -> String {
-    let url = |host: IpAddr, port| format!("https://{}", SocketAddr::new(host, port));
-    let client = url(address, ports::ETCD);
-    let peer = url(address, ports::ETCD_PEER);
-    let members: Vec<String> = assignment
-        .hosts
-        .iter()
-        .map(|(name, host)| format!("{name}={}", url(*host, ports::ETCD_PEER)))
-        .collect();
-    let state = if dir.join(REJOIN_FILE).exists() {
-        "existing"
-    } else {
-        "new"
+) -> Option<String> {
+    let client = format!("https://{}", SocketAddr::new(address, ports::ETCD));
+    let peer = peer_url(address);
+    let all = assignment.hosts.iter();
+    let all =
+        Vec::from_iter(all.map(|(name, host)| format!("{name}={}", peer_url(*host)))).join(",");
+
+    let (state, members) = match (text_file::read(dir.join(REJOIN_FILE)), assignment.founder()) {
+        (Ok(members), _) if members.trim().is_empty() => ("existing", all),
+        (Ok(members), _) => ("existing", members),
+        (Err(_), None) => ("new", all),
+        (Err(_), Some(founder)) if *founder == options.host => ("new", format!("{founder}={peer}")),
+        (Err(_), Some(_)) => return None,
     };
 
     // 8 GiB is the largest size that etcd recommends.
-    format!(
-        "--name={} --data-dir=etcd --initial-cluster={} --initial-cluster-state={state} \
+    Some(format!(
+        "--name={} --data-dir=etcd --initial-cluster={members} --initial-cluster-state={state} \
          --listen-client-urls={client} --advertise-client-urls={client} \
          --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
          --cert-file=member.pem --key-file=member.pem --trusted-ca-file=ca.pem --client-cert-auth \
@@ -261,9 +280,8 @@ fn etcd_flags(
          --experimental-peer-skip-client-san-verification \
          --heartbeat-interval=300 --election-timeout=3000 --pre-vote \
          --auto-compaction-retention=5m --quota-backend-bytes=8589934592 --logger=zap --log-level=error",
-        options.host,
-        members.join(",")
-    )
+        options.host
+    ))
 }
 
 #[cfg(test)]

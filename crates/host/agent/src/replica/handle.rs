@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use dujiang_api::postgres::health::ReplicaHealth;
 use dujiang_api::protocol::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::protocol::{PromiseReply, PromiseRequest};
+use dujiang_api::unit::Unit;
 use dujiang_api::unit::rpo::ReplicaStats;
 use dujiang_postgres::{Replica, Settings, State};
 use dujiang_service::clock::boottime_ms;
@@ -289,6 +290,12 @@ impl ReplicaHandle {
         lock(&self.promises).request(unit.map(AsRef::as_ref), request, boottime_ms())
     }
 
+    /// The replica's name in the unit's record, which differs from the host's data center for a stand-in.
+    pub(crate) fn name_in<'a>(&'a self, unit: Option<&'a Unit>) -> &'a DcId {
+        let name = unit.and_then(|unit| unit.status.replica_on(&self.host));
+        name.unwrap_or(&self.dc)
+    }
+
     fn with_view<R>(
         &self,
         resources: &ResourceCache,
@@ -308,7 +315,7 @@ impl ReplicaHandle {
 
         let unit = resources.unit_on(&self.unit, &self.host).map(AsRef::as_ref);
         let view = AgentView {
-            dc: &self.dc,
+            dc: self.name_in(unit),
             unit,
             local: &local,
             lease: self.lease(),

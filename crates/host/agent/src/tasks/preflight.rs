@@ -63,12 +63,11 @@ pub(crate) async fn run_check(
     let _running = shared.preflight.lock().await;
     tracing::info!(unit = %request.unit, test_promotion = request.test_promotion, id = task.id(), "preflight check started");
 
-    let dc = &shared.options.dc;
     let (spec, unit) = {
         let resources = resources.borrow();
         (
             resources
-                .replica(&request.unit, dc)
+                .replica_on(&request.unit, &shared.options.host)
                 .map(|(host, address)| (host.clone(), address)),
             resources.units.get(&request.unit).cloned(),
         )
@@ -84,7 +83,7 @@ pub(crate) async fn run_check(
     let test_promotion = match (request.test_promotion, shared.handles().get(&request.unit)) {
         (false, _) => None,
         (true, None) => Some(TestPromotion::Rejected {
-            reason: format!("{dc} holds no replica of {}", request.unit),
+            reason: format!("{} holds no replica of {}", shared.options.dc, request.unit),
         }),
         (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle, task).await),
     };
@@ -231,7 +230,11 @@ async fn run_test_promotion(
         };
     };
 
-    if let Err(reason) = may_test_promote(&unit, &handle.dc, handle.process().as_ref()) {
+    if let Err(reason) = may_test_promote(
+        &unit,
+        handle.name_in(Some(&unit)),
+        handle.process().as_ref(),
+    ) {
         return TestPromotion::Rejected {
             reason: reason.to_string(),
         };

@@ -8,6 +8,7 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::host::HostPhase;
 use dujiang_api::postgres::health::ReplayMode;
 use dujiang_api::protocol::report::ReplicaState;
+use dujiang_api::status::regions::{RegionCost, RiskSubject};
 use dujiang_api::status::verdict::Health;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{
@@ -232,9 +233,13 @@ fn replicas(status: &Status, wide: bool) -> Table {
                     lag.as_deref().unwrap_or("unknown"),
                 )
             };
+            let name = match view.unit.status.host_in(dc) {
+                Some(host) if view.unit.status.is_stand_in(dc) => format!("{host} for {dc}"),
+                _ => dc.to_string(),
+            };
             table.row([
                 view.unit.path().into(),
-                dc.as_str().into(),
+                name.into(),
                 replica_state(replica),
                 sync.into(),
                 lag.into(),
@@ -411,6 +416,7 @@ fn notes(status: &Status) -> Vec<Cell> {
     }
 
     verdicts::problem_notes(status, &mut add);
+    region_notes(status).for_each(|note| add(Tone::Warning, note));
     for operation in &status.operations {
         let event = operation
             .status
@@ -446,6 +452,34 @@ fn notes(status: &Status) -> Vec<Cell> {
     }
 
     notes
+}
+
+/// One line for each kind of state that the loss of a region would stop.
+fn region_notes(status: &Status) -> impl Iterator<Item = String> {
+    let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for risk in &status.region_risks {
+        let names = groups.entry((&risk.region, risk.subject, risk.cost));
+        names.or_default().push(&risk.name);
+    }
+
+    groups.into_iter().map(|((region, subject, cost), names)| {
+        let names = format::join(names);
+        let stops = match subject {
+            RiskSubject::ControlPlane => {
+                return format!("if {region} is lost, the control plane and all units stop until two operators run `dujiang store recover`; a witness prevents that");
+            }
+            RiskSubject::Unit => format!("the units {names}"),
+            RiskSubject::Service => format!("the services {names}"),
+            RiskSubject::Volume => format!("the volumes of {names}"),
+            RiskSubject::Bucket => format!("the buckets of {names}"),
+        };
+        let until = match cost {
+            RegionCost::LastWrites => "two operators run `dujiang platform recover`, which gives up the last writes",
+            RegionCost::SinceBackup => "two operators run `dujiang platform recover --restore-files`, which gives up the changes since the last backups",
+            RegionCost::UntilReturn => "the region returns; if the region is destroyed, only the backups are left",
+        };
+        format!("if {region} is lost, {stops} stop until {until}")
+    })
 }
 
 /// One warning for each host that has files of units that the control store lacks. Such units are newer than the backup

@@ -221,7 +221,11 @@ pub async fn approve(
     let summary = format!("serve without the hosts [{}]", join(&lost));
     let mut units = child_operation(
         &operation,
-        OperationSpec::new(&RecoverUnits { hosts: lost }),
+        OperationSpec::new(&RecoverUnits {
+            hosts: lost,
+            services: [].into(),
+            restore_files: false,
+        }),
         &summary,
         now,
     );

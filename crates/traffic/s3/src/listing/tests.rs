@@ -386,6 +386,7 @@ impl Server {
         service.as_object_mut().unwrap().remove("bucket");
 
         let assignment = StorageAssignment {
+            recovery: None,
             uid: "store".to_owned(),
             key: Secret("unused".to_owned()).into(),
             hosts: BTreeMap::new(),

@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
+use dujiang_api::unit::{SyncSet, UnitStatus};
 use dujiang_client::Client;
+use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes;
 use dujiang_pki::{Identity, anonymous_http_client};
-use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT, WITNESS};
 use dujiang_types::versioned_secret::HostKeys;
+use dujiang_types::{DcId, HostId};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Child;
@@ -56,20 +59,23 @@ pub(super) async fn install(machine: &Cluster, args: &[&str]) -> Child {
     let start_agent = async {
         let config = machine.data().join("host.json");
         wait_until("the host is configured", async || config.exists()).await;
-
-        let log = std::fs::File::create(machine.data().with_file_name("agent.log")).unwrap();
-        Ok(machine
-            .command(&["agent"])
-            .env("DUJIANG_DATA", machine.data())
-            .stderr(log)
-            .spawn()
-            .unwrap())
+        Ok(spawn_agent(machine))
     };
 
     let args = [args, &["--no-start"]].concat();
     tokio::try_join!(machine.dujiang(&args), start_agent)
         .unwrap()
         .1
+}
+
+fn spawn_agent(machine: &Cluster) -> Child {
+    let log = std::fs::File::create(machine.data().with_file_name("agent.log")).unwrap();
+    let mut agent = machine.command(&["agent"]);
+    agent
+        .env("DUJIANG_DATA", machine.data())
+        .stderr(log)
+        .spawn()
+        .unwrap()
 }
 
 async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -80,37 +86,46 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     }
 }
 
+/// The manifest of the bank with two units.
+fn two_units() -> Cluster {
+    let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
+    first.remove_from_manifest("Unit").unwrap();
+    for (name, slots) in [("unit-1", "0-8191"), ("unit-2", "8192-16383")] {
+        let unit = json!({"application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
+            "slots": [slots], "durability": "synchronous"});
+        first.edit_manifest("Unit", name, unit).unwrap();
+    }
+    first
+}
+
 impl Installation {
     /// Installs the bank with two units.
     async fn start() -> Self {
-        let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
-        first.remove_from_manifest("Unit").unwrap();
-        for (name, slots) in [("unit-1", "0-8191"), ("unit-2", "8192-16383")] {
-            let unit = json!({"application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
-                "slots": [slots], "durability": "synchronous"});
-            first.edit_manifest("Unit", name, unit).unwrap();
-        }
-
-        Self::with_manifest_of(first).await
+        Self::with_manifest_of(two_units()).await
     }
 
     /// Installs a manifest on two hosts per data center, such as `chengdu-1a` and `chengdu-1b`.
     pub(super) async fn with_manifest_of(first: Cluster) -> Self {
-        first
-            .edit_settings(json!({"control": null, "production": false}))
-            .unwrap();
+        let without_witness = json!({"control": {"without_witness": true}});
+        first.edit_settings(without_witness).unwrap();
+        let names = DATA_CENTERS
+            .map(|dc| [format!("{dc}a"), format!("{dc}b")])
+            .concat();
+        Self::on_hosts(first, &names, |name| name.ends_with('a')).await
+    }
+
+    /// Installs a manifest on these hosts. The manifest must already have the witness, if that is among them.
+    async fn on_hosts(first: Cluster, names: &[String], is_control: impl Fn(&str) -> bool) -> Self {
+        let settings = json!({"control": {"listen": null}, "production": false});
+        first.edit_settings(settings).unwrap();
         let backups = first.data().with_file_name("backups");
         std::fs::create_dir_all(&backups).unwrap();
         first
             .edit_manifest("BackupRepository", "default", json!({"path": backups}))
             .unwrap();
 
-        let names: Vec<String> = DATA_CENTERS
-            .iter()
-            .flat_map(|dc| [format!("{dc}a"), format!("{dc}b")])
-            .collect();
-        for name in &names {
-            let host = json!({"dc": name[..name.len() - 1], "address": address(&first, name), "control": name.ends_with('a')});
+        for name in names.iter().filter(|name| *name != WITNESS) {
+            let host = json!({"dc": name[..name.len() - 1], "address": address(&first, name), "control": is_control(name)});
             first.edit_manifest("Host", name, host).unwrap();
         }
 
@@ -166,6 +181,42 @@ impl Installation {
 
     async fn run(&self, args: &[&str]) -> String {
         self.first.dujiang(args).await.unwrap()
+    }
+
+    async fn teller(&self) -> Teller {
+        let scopes = "customers:write,accounts:open,accounts:read,cash:write";
+        let claims = [
+            "--claim",
+            "principal_type=channel",
+            "--claim",
+            "member=0000",
+        ];
+        let token = self
+            .run(
+                &[
+                    &[
+                        "app-token",
+                        "bank",
+                        "--subject",
+                        "branch",
+                        "--oauth-scope",
+                        scopes,
+                    ],
+                    &claims[..],
+                ]
+                .concat(),
+            )
+            .await;
+        let ca = std::fs::read_to_string(self.first.data().join("ca.pem")).unwrap();
+        Teller {
+            http: anonymous_http_client(&ca)
+                .unwrap()
+                .timeout(Duration::from_secs(30))
+                .build()
+                .unwrap(),
+            gateway: format!("https://{}:8080", address(&self.first, FIRST)),
+            token: token.trim().to_owned(),
+        }
     }
 
     async fn status(&self) -> Option<Status> {
@@ -318,39 +369,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
         serde_json::from_slice(&std::fs::read(worker.join("keyring.json")).unwrap()).unwrap();
     assert_eq!(keys.passwords.into_keys().collect::<Vec<_>>(), [unit(2)]);
 
-    let scopes = "customers:write,accounts:open,accounts:read,cash:write";
-    let claims = [
-        "--claim",
-        "principal_type=channel",
-        "--claim",
-        "member=0000",
-    ];
-    let token = platform
-        .run(
-            &[
-                &[
-                    "app-token",
-                    "bank",
-                    "--subject",
-                    "branch",
-                    "--oauth-scope",
-                    scopes,
-                ],
-                &claims[..],
-            ]
-            .concat(),
-        )
-        .await;
-    let ca = std::fs::read_to_string(platform.first.data().join("ca.pem")).unwrap();
-    let teller = Teller {
-        http: anonymous_http_client(&ca)
-            .unwrap()
-            .timeout(Duration::from_secs(30))
-            .build()
-            .unwrap(),
-        gateway: format!("https://{}:8080", address(&platform.first, FIRST)),
-        token: token.trim().to_owned(),
-    };
+    let teller = platform.teller().await;
     let failures = Arc::new(AtomicU64::new(0));
     let stop = CancellationToken::new();
     let deposit = |account| {
@@ -463,6 +482,88 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     })
     .await;
     platform.wait_replicated("", 1).await;
+    stop.cancel();
+    for load in loads {
+        load.await.unwrap();
+    }
+}
+
+/// Waits until both units serve on `home`, with a confirmed sync set of exactly the hosts `standbys`.
+async fn wait_for_hosts(platform: &Installation, home: &str, standbys: &[&str]) {
+    let is_reached = |unit: &UnitStatus| {
+        let host = |dc: &DcId| unit.host_in(dc).map(HostId::as_str);
+        let has_standbys = |set: &SyncSet| {
+            set.members
+                .iter()
+                .filter_map(host)
+                .eq(standbys.iter().copied())
+        };
+        !unit.phase.holds()
+            && host(&unit.home) == Some(home)
+            && matches!(unit.claims.as_slice(), [claim] if has_standbys(&claim.set))
+    };
+    let unmet = |status: &Status| {
+        let mut units = status.units.values().map(|view| &view.unit.status);
+        units
+            .find(|unit| !is_reached(unit))
+            .map(|unit| format!("{unit:?}"))
+    };
+
+    let control = platform.first.control().unwrap();
+    control.wait_for(2 * TIMEOUT, unmet).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: five hosts"]
+async fn survivor_builds_a_second_replica_that_takes_over_and_returns() {
+    let first = two_units().with_witness().unwrap();
+    // The operator's host gets no replica at first, and so becomes the stand-in.
+    let names = [FIRST, WITNESS, "chengdu-1a", "guiyang-1b", "chengdu-2a"].map(str::to_owned);
+    first
+        .edit_manifest("Host", FIRST, json!({"roles": ["applications"]}))
+        .unwrap();
+    let is_control = |name: &str| name == FIRST || name == "chengdu-1a";
+    let mut platform = Installation::on_hosts(first, &names, is_control).await;
+    wait_for_hosts(&platform, "chengdu-1a", &["guiyang-1b"]).await;
+
+    let mut host: Value =
+        serde_json::from_str(&platform.run(&["get", "host", FIRST, "-o", "json"]).await).unwrap();
+    host["spec"]["roles"] = json!(["applications", "databases"]);
+    let file = platform.first.data().with_file_name("host.json");
+    let document = json!({"kind": "Host", "metadata": {"name": FIRST}, "spec": host["spec"]});
+    std::fs::write(&file, document.to_string()).unwrap();
+    platform.run(&["apply", "-f", file.to_str().unwrap()]).await;
+
+    let (teller, stop) = (platform.teller().await, CancellationToken::new());
+    let deposit = |account| {
+        tokio::spawn(
+            teller
+                .clone()
+                .deposit(account, Arc::default(), stop.clone()),
+        )
+    };
+    let loads: Vec<_> = teller
+        .open_accounts()
+        .await
+        .into_iter()
+        .map(deposit)
+        .collect();
+
+    platform.kill("chengdu-1a");
+    platform.kill("chengdu-2a");
+    wait_for_hosts(&platform, "guiyang-1b", &[FIRST]).await;
+    let status = platform.run(&["status"]).await;
+    assert!(status.contains("guiyang-1a for chengdu-2"), "{status}");
+
+    platform.kill("guiyang-1b");
+    wait_for_hosts(&platform, FIRST, &[]).await;
+
+    for name in ["chengdu-1a", "chengdu-2a", "guiyang-1b"] {
+        let machine = platform.others.get_mut(name).unwrap();
+        machine.agent = spawn_agent(&machine.dir);
+    }
+    wait_for_hosts(&platform, FIRST, &["chengdu-1a", "chengdu-2a"]).await;
+
     stop.cancel();
     for load in loads {
         load.await.unwrap();

@@ -192,6 +192,13 @@ async fn upload_without_fsync_survives_its_data_center() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and SeaweedFS"]
+async fn files_return_without_their_region() {
+    let cluster = empty_platform().await;
+    run(&mut python(&cluster, "region_files.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and SeaweedFS"]
 async fn gitea_is_redeployed_moved_and_restored() {
     let cluster = empty_platform().await;
     run(python(&cluster, "stateful.py")

@@ -19,6 +19,7 @@ mod remedies;
 mod restored;
 mod rpo;
 mod rules;
+mod stand_ins;
 mod suspension;
 mod sync_set;
 mod timing;
@@ -96,6 +97,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
                 port: 15_000,
                 region,
                 evicting: false,
+                stands_in_at: None,
             },
         )
     });

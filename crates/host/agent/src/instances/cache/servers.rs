@@ -302,9 +302,11 @@ impl LocalCache {
 
             (durable_config(address, host, &local_key), dir, None)
         } else {
-            let units = view.resources.units.iter().filter(|(_, unit)| {
-                unit.spec.application == *id && unit.status.host_in(&unit.status.home) == Some(host)
-            });
+            let units = view
+                .resources
+                .units
+                .iter()
+                .filter(|(_, unit)| unit.spec.application == *id && unit.status.is_home(host));
             let generation =
                 cache_generation(host, units.map(|(id, unit)| (id, unit.status.epoch)));
             let cache = VolatileCache {

@@ -87,7 +87,7 @@ impl ReplicaDriver {
         let Some(action) = step.action else { return };
         if matches!(action, Action::Clone { .. })
             && self.unit().is_some_and(|unit| {
-                clone_order::must_wait(&unit, &self.handle.dc, Timestamp::now())
+                clone_order::must_wait(&unit, self.handle.name_in(Some(&unit)), Timestamp::now())
             })
         {
             "another standby clones the restored data first".clone_into(&mut self.reason);

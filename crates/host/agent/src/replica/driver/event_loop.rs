@@ -80,7 +80,8 @@ async fn open(
     if let Some(unit) = &unit
         && let Some(activation) = &unit.status.activation
     {
-        let is_source = unit.status.phase == Phase::Initializing && activation.dc == settings.dc;
+        let is_source = unit.status.phase == Phase::Initializing
+            && unit.status.host_in(&activation.dc) == Some(&HostId::from(&settings.member));
         backup::install_activated_copy(&settings, activation, is_source).await?;
 
         // The copy may be from before an upgrade.
@@ -173,7 +174,7 @@ impl ReplicaDriver {
 
             if let Some(unit) = self.unit() {
                 self.replica.set_timing(unit.status.timing);
-                let dc = &self.replica.settings().dc;
+                let dc = self.handle.name_in(Some(&unit));
                 self.replica.set_remote(!unit.status.is_in_home_region(dc));
             }
 

@@ -202,7 +202,7 @@ impl ReplicaDriver {
         let unit = self.unit();
         match unit.as_ref().map(|unit| &unit.status.phase) {
             _ if self.stale || self.local.process == Process::Starting => FAST_POLL,
-            Some(Phase::Sealing { to }) if *to == self.handle.dc => SEAL_POLL,
+            Some(Phase::Sealing { to }) if to == self.handle.name_in(unit.as_deref()) => SEAL_POLL,
             // These replicas wait for an event, the next record or the end of the seal, so fast polling would not help.
             Some(Phase::Holding { .. } | Phase::Sealing { .. }) => self.renew_interval(),
             Some(Phase::Electing) if is_detached => self.renew_interval(),

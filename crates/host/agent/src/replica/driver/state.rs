@@ -280,8 +280,9 @@ impl ReplicaDriver {
             return Some((Action::StopNow, "the primary runs another major version"));
         }
 
-        let is_standby =
-            status.phase == Phase::Serving && status.home != self.handle.dc && !self.is_primary();
+        let is_standby = status.phase == Phase::Serving
+            && !status.is_home(&self.handle.host)
+            && !self.is_primary();
         self.handle
             .maintenance()?
             .is_restart_due(is_standby)
@@ -289,7 +290,7 @@ impl ReplicaDriver {
     }
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {
-        let dc = &self.handle.dc;
+        let dc = self.handle.name_in(unit);
         let local = &self.local;
         let promises = self.handle.promises();
         AgentView {

@@ -274,7 +274,7 @@ impl Maintenance {
             .status
             .placement
             .keys()
-            .filter(|dc| **dc != self.replica.settings().dc);
+            .filter(|dc| **dc != self.replica.settings().dc && !unit.status.is_stand_in(dc));
 
         let replicas = others.filter_map(|dc| {
             let (_, address) = resources.replica(self.name(), dc)?;

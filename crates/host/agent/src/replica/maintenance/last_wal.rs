@@ -9,7 +9,6 @@ use dujiang_local::data_dir::UNARCHIVED_WAL_FILE;
 use dujiang_postgres::PostgresError;
 use dujiang_postgres::backup::{Archiver, Repository};
 use dujiang_service::files;
-use dujiang_types::HostId;
 use tokio::time::timeout;
 
 use super::state::Maintenance;
@@ -65,10 +64,9 @@ impl Maintenance {
     /// home data center, the unit is still initializing, or the repository is unknown. The unit's record need not be
     /// current, because the control plane may have stopped first.
     fn repository_of_home(&self) -> Option<BackupRepositorySpec> {
-        let settings = self.replica.settings();
         let resources = self.resources.borrow();
-        let unit = resources.unit_on(self.name(), &HostId::from(&settings.member))?;
-        if unit.status.home != settings.dc || unit.status.phase == Phase::Initializing {
+        let unit = resources.unit_on(self.name(), &self.host())?;
+        if !unit.status.is_home(&self.host()) || unit.status.phase == Phase::Initializing {
             return None;
         }
 

@@ -10,7 +10,8 @@ impl Maintenance {
     /// Prepares this replica for a planned move to the data center `to`: the target prepares for its promotion, and any
     /// other replica prepares to follow the target. A failure is also logged here, because the move ignores it.
     pub(super) async fn prepare_move(&self, to: DcId) -> Result<(), PostgresError> {
-        let result = if to == self.replica.settings().dc {
+        let is_target = self.current_unit()?.status.host_in(&to) == Some(&self.host());
+        let result = if is_target {
             let instances = self.warming_instances().unwrap_or(0);
             self.replica.prepare_for_promotion(instances).await
         } else {

@@ -290,14 +290,12 @@ impl Maintenance {
     fn archive_target(&self, resources: &ResourceCache) -> Option<ArchiveTarget> {
         let unit = self.unit(resources)?;
         let status = &unit.status;
-        (status.phase == Phase::Serving && status.home == self.replica.settings().dc).then(|| {
-            ArchiveTarget {
-                epoch: status.epoch,
-                repository: resources
-                    .repositories
-                    .get(unit.spec.repository())
-                    .map(|repository| repository.spec.clone()),
-            }
+        (status.phase == Phase::Serving && status.is_home(&self.host())).then(|| ArchiveTarget {
+            epoch: status.epoch,
+            repository: resources
+                .repositories
+                .get(unit.spec.repository())
+                .map(|repository| repository.spec.clone()),
         })
     }
 

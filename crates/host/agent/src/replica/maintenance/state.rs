@@ -101,10 +101,14 @@ impl Maintenance {
         &self.replica.settings().unit
     }
 
+    pub(super) fn host(&self) -> HostId {
+        HostId::from(&self.replica.settings().member)
+    }
+
     /// The record of this replica's unit. `None` if the cached record may be stale, if the replica is no longer placed
     /// on this host, or if the record has superseded the replica's data.
     pub(super) fn unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
-        let host = HostId::from(&self.replica.settings().member);
+        let host = self.host();
         let is_current = |unit: &&Arc<Unit>| {
             resources.is_current(self.name())
                 && !unit.status.supersedes(self.replica.state().epoch_seen)

@@ -40,7 +40,7 @@ impl Maintenance {
         self.unit(resources).filter(|unit| {
             let status = &unit.status;
             matches!(status.phase, Phase::Serving | Phase::Holding { .. })
-                && status.home == self.replica.settings().dc
+                && status.is_home(&self.host())
                 && self.replica.state().primary_epoch == Some(status.epoch)
         })
     }

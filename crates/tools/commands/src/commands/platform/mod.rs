@@ -44,9 +44,9 @@ Examples:
     /// Make an upgrade permanent, and migrate the stored records
     #[command(after_help = "Example:\n  dujiang platform finalize")]
     Finalize(upgrade::RunOptions),
-    /// Make all units serve without a lost region; another operator must approve it
+    /// Make all units and services serve without a lost region; another operator must approve it
     ///
-    /// Commits that only the region holds are lost. If the control plane was lost with it, use `dujiang store recover`.
+    /// Writes that only the region holds are lost. If the control plane was lost with it, use `dujiang store recover`.
     #[command(after_help = "Example:\n  dujiang platform recover --region chengdu")]
     Recover(region::RecoverArgs),
     /// Move every unit back to its spec.home, as soon as its replica there has caught up

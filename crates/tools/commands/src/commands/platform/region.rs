@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::operation::{Failback, OperationSpec, RecoverUnits};
+use dujiang_api::status::Status;
+use dujiang_api::status::regions::{RegionCost, RiskSubject};
 use dujiang_types::{Failure, HostId, RegionId};
 
 use crate::context::Context;
@@ -14,6 +16,9 @@ pub(super) struct RecoverArgs {
     /// The lost region
     #[arg(long)]
     region: RegionId,
+    /// Also restore all buckets and volumes from their last backups [default: they wait for the region]
+    #[arg(long)]
+    restore_files: bool,
     #[command(flatten)]
     options: StartOptions,
 }
@@ -28,20 +33,37 @@ pub(super) struct FailbackArgs {
 }
 
 pub(super) fn recover(
-    RecoverArgs { region, options }: &RecoverArgs,
+    RecoverArgs {
+        region,
+        restore_files,
+        options,
+    }: &RecoverArgs,
     context: &Context,
 ) -> Result<(), Failure> {
     let client = context.client()?.unscoped();
 
-    let hosts = context.block_on(async {
+    let (hosts, services) = context.block_on(async {
         let mut data_centers = client.resources::<DataCenterSpec>().list(None).await?;
         data_centers.retain(|dc| dc.spec.region == *region);
 
-        let mut hosts = client.platform_status().await?.hosts;
+        let Status {
+            mut hosts,
+            mut region_risks,
+            ..
+        } = client.platform_status().await?;
+        region_risks.retain(|risk| {
+            (&risk.region, risk.subject, risk.cost)
+                == (region, RiskSubject::Service, RegionCost::LastWrites)
+        });
+        let services = region_risks.iter().flat_map(|risk| risk.id.parse());
+
         hosts.retain(|_, host| {
             !host.reporting && data_centers.iter().any(|dc| dc.id() == host.dc.as_str())
         });
-        Ok(hosts.into_keys().collect::<BTreeSet<HostId>>())
+        Ok((
+            hosts.into_keys().collect::<BTreeSet<HostId>>(),
+            services.collect(),
+        ))
     })?;
     if hosts.is_empty() {
         return Err(
@@ -50,7 +72,11 @@ pub(super) fn recover(
         );
     }
 
-    let spec = OperationSpec::new(&RecoverUnits { hosts });
+    let spec = OperationSpec::new(&RecoverUnits {
+        hosts,
+        services,
+        restore_files: *restore_files,
+    });
     operations::start_with(&context.client()?.unscoped(), &spec, options, context)
 }
 
