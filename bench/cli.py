@@ -14,7 +14,7 @@ import tempfile
 from . import Unsupported, harness
 from .benchmarks import BENCHMARKS, EXPERIMENTS
 from .comparison import SAMPLES_MIN
-from .systems.dujiang import PROGRAMS
+from .systems.dujiang import LAB, PROGRAMS
 
 RUNNABLE = BENCHMARKS | EXPERIMENTS
 # See verify/execution.py.
@@ -58,7 +58,8 @@ def main(arguments):
             raise Unsupported("the benchmarks need root, because the peers run PostgreSQL as the user postgres")
         if not (PROGRAMS / "dujiang").exists():
             raise Unsupported(f"{PROGRAMS} has no program dujiang; run `make release`, or set DUJIANG_BUILT")
-        return run(options) if CONTAINED in os.environ else run_contained()
+        # The lab has a PID namespace of its own.
+        return run(options) if CONTAINED in os.environ or LAB in os.environ else run_contained()
     except Unsupported as reason:
         print(reason, file=sys.stderr)
         return EXIT_NOT_RUN

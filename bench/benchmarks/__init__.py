@@ -33,12 +33,12 @@ BENCHMARKS = {
     "failover": Benchmark(
         "Write gap in seconds after the loss of a data center, against Patroni",
         cutovers.failover,
-        at_most(0.25),
+        at_most(0.05),
         Size(10_000, seconds=3),
         warms_up=False,
     ),
     "move-loaded": Benchmark(
-        "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.333), Size(100_000)
+        "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.2), Size(100_000)
     ),
     "major-upgrade": Benchmark(
         "Write gap in seconds of a major upgrade, against pg_upgrade --link",
@@ -74,6 +74,19 @@ BENCHMARKS = {
 EXPERIMENTS = {
     "encryption": Benchmark(
         "Single transfers per second on an encrypted disk, against a plain disk", partial(ledger.encryption, SINGLE), at_least(0.9), Size(20_000)
+    ),
+    "failover-silent": Benchmark(
+        "Write gap in seconds after a data center has fallen silent, against Patroni",
+        partial(cutovers.failover, is_silent=True),
+        at_most(0.1),
+        Size(10_000, seconds=3),
+        warms_up=False,
+    ),
+    "regional-commit": Benchmark(
+        "Single transfers per second with commits in both regions, 15 ms apart, against commits in two data centers",
+        partial(ledger.regional_commit, SINGLE),
+        at_least(0.85),
+        Size(20_000),
     ),
     "large-unit": Benchmark(
         "Single transfers per second in one unit whose data is four times its memory, against pgbench",

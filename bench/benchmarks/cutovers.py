@@ -1,11 +1,12 @@
 """The write gap when a unit changes its primary: after a failure, in a planned move, and in a major upgrade."""
 
 import contextlib
+import signal
 
 from .. import ROOT, Unsupported
 from ..cpu import CpuTimer
 from ..harness import Side
-from ..systems import postgres_bin
+from ..systems import postgres_bin, signal_all, wait_until
 from ..systems.bank import SINGLE, Bank
 from ..systems.patroni import Patroni
 from ..systems.pgbackrest import BareServer
@@ -26,24 +27,39 @@ RESET_PRIVILEGES = "UPDATE pg_proc SET proacl = NULL WHERE proname = 'pg_logical
 
 
 @contextlib.contextmanager
-def failover(size):
-    """Kills all processes of the primary's data center or node, and starts them again after the sample."""
+def failover(size, is_silent=False):
+    """Kills all processes of the primary's data center or node, and starts them again after the sample.
+
+    If `is_silent`, the processes are stopped instead, so that their connections stay open as after a power loss.
+    """
     with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
         account = bank.account(UNIT)
 
+        def sample(system, place, writer, directory):
+            def fail():
+                if is_silent:
+                    signal_all(system.processes(place), signal.SIGSTOP)
+                else:
+                    system.kill(place)
+
+            gap = sample_write_gap(writer, fail, directory, event_kills=True)
+            system.kill(place)
+            wait_until("the processes have ended", lambda: not system.processes(place))
+            return gap
+
         def sample_ours():
             home = bank.home(UNIT)
-            sample = sample_write_gap(bank.writer(account, exclude=home), lambda: bank.kill(home), bank.data, event_kills=True)
+            gap = sample(bank, home, bank.writer(account, exclude=home), bank.data)
             bank.revive(home)
             bank.wait_healthy()
-            return sample
+            return gap
 
         def sample_peer():
             node = patroni.primary_node()
-            sample = sample_write_gap(patroni.writer, lambda: patroni.kill(node), patroni.directory, event_kills=True)
+            gap = sample(patroni, node, patroni.writer, patroni.directory)
             patroni.start_node(node)
             patroni.wait_healthy()
-            return sample
+            return gap
 
         yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
 

@@ -1,10 +1,15 @@
 """The bank's transfers against pgbench's TPC-B, with the same number of accounts and the same PostgreSQL settings."""
 
 import contextlib
+import os
+from collections.abc import Iterator
 
-from ..harness import Side
+from .. import Unsupported
+from ..comparison import Sample
+from ..harness import Side, Size
 from ..systems.bank import Bank
 from ..systems.disk import disk
+from ..systems.dujiang import LAB
 from ..systems.pgbench import TPCB
 from ..systems.postgres import ReplicatedPostgres
 
@@ -28,6 +33,24 @@ def encryption(workload, size):
                 Side("Encrypted", ours.describe_data(), lambda: ours.sample_transfers(workload, size.seconds)),
                 Side("Not encrypted", peer.describe_data(), lambda: peer.sample_transfers(workload, size.seconds)),
             )
+
+
+@contextlib.contextmanager
+def regional_commit(workload: tuple[str, int], size: Size) -> Iterator[tuple[Side, Side]]:
+    """The peer is the same platform, whose commits wait only for another data center."""
+    if LAB not in os.environ:
+        raise Unsupported("this experiment needs the lab's delays; run `chaos --exec bench/run regional-commit`")
+
+    with Bank(size.accounts) as bank:
+
+        def side(domain: str) -> Side:
+            def sample() -> Sample:
+                bank.set_failure_domain(domain)
+                return bank.sample_transfers(workload, size.seconds)
+
+            return Side(f"failure_domain: {domain}", bank.describe_data(), sample)
+
+        yield side("region"), side("datacenter")
 
 
 def sides(bank, peer, workload, size):

@@ -1,5 +1,7 @@
 """Dujiang and its peers: how to start, load and stop each system."""
 
+import contextlib
+import os
 import pathlib
 import time
 
@@ -19,3 +21,19 @@ def wait_until(description, condition, timeout_s=READY_S, interval_s=0.1):
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {timeout_s} s until {description}")
         time.sleep(interval_s)
+
+
+def processes_in(directory: pathlib.Path) -> list[int]:
+    """The IDs of the processes that name `directory` in their working directory or their arguments."""
+    found = []
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # The process has exited.
+            if str(directory) in os.readlink(process / "cwd") + (process / "cmdline").read_text(errors="replace"):
+                found.append(int(process.name))
+    return found
+
+
+def signal_all(pids: list[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)

@@ -87,7 +87,7 @@ class Bank(Dujiang):
             command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts)]
             command += ["--secret", directory / "keyring.json", "--units", directory / "units.json"]
             command += ["--identity", directory / "identity" / "application-bank.pem"]
-            return subprocess.check_output(command, text=True, env=os.environ | {"RUST_LOG": "error"})
+            return subprocess.check_output(self._launchers.get(home, []) + command, text=True, env=os.environ | {"RUST_LOG": "error"})
 
         with ThreadPoolExecutor() as pool:
             numbers = "".join(pool.map(seed, set(self._homes.values()))).splitlines(keepends=True)
@@ -136,7 +136,7 @@ class Bank(Dujiang):
                            "PGPASSWORD": password, "PGSSLCERT": identity, "PGSSLKEY": identity,
                            "PGOPTIONS": "-c search_path=public -c statement_timeout=0 -c lock_timeout=0 -c jit=off"}
             command = ["psql", "-XAtq", "--set=ON_ERROR_STOP=1", *(f"--set={name}={value}" for name, value in variables.items())]
-            return subprocess.check_output(command, input=sql, env=environment, text=True)
+            return subprocess.check_output(self._launchers.get(self._homes[unit], []) + command, input=sql, env=environment, text=True)
 
         with ThreadPoolExecutor() as pool:
             return sum(map(int, "".join(pool.map(query, units or self._homes)).split()))
@@ -157,6 +157,17 @@ class Bank(Dujiang):
         self.run("db", "restart", unit, *PATIENCE)
         self.wait_healthy()
         self._homes[unit] = self.home(unit)
+
+    def set_failure_domain(self, domain: str) -> None:
+        """Changes what a commit waits for in all units, and waits until the change is in force."""
+        def is_in_force(view: dict) -> bool:
+            status = view["unit"]["status"]
+            regions = {status["placement"][dc]["region"] for claim in status["claims"] for dc in claim["set"]["members"]}
+            return len(status["claims"]) == 1 and (len(regions) == 1 if domain == "region" else len(status["claims"][0]["set"]["members"]) == 2)
+
+        for unit in self._homes:
+            self._change_spec(unit, failure_domain=domain)
+        wait_until(f"the failure domain is {domain}", lambda: all(map(is_in_force, self.units().values())))
 
     def remove_replica(self, unit, dc):
         """Removes a standby, and frees its disk space."""

@@ -15,7 +15,7 @@ import uuid
 import zlib
 
 from .. import ROOT
-from . import READY_S, wait_until
+from . import READY_S, processes_in, wait_until
 from .bulk_accounts import SLOTS
 from .probe import BankWriter
 
@@ -23,6 +23,9 @@ PROGRAMS = pathlib.Path(os.environ.get("DUJIANG_BUILT") or ROOT / os.environ.get
 EXAMPLE = ROOT / "examples" / "two-regions.yaml"
 # Distinct from the example's 127.0.x, so that a running platform does not interfere.
 NET = "127.92"
+# `chaos --exec` sets this variable to the commands that enter the network of each data center.
+LAB = "DUJIANG_LAB_LAUNCHERS"
+LAB_NET = "10.77"
 DATA_CENTERS = ("chengdu-1", "chengdu-2", "guiyang-1")
 EXAMPLE_UNITS = 3
 FIRST_PORT = 5401
@@ -40,7 +43,8 @@ class Dujiang:
     """
 
     def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None, timing="fast", parent=None, net=NET):
-        self._net = net
+        self._launchers = dict(zip(DATA_CENTERS, json.loads(os.environ.get(LAB, "[]"))))
+        self._net = LAB_NET if self._launchers else net
         self._timing = timing
         self._unit_count = units
         self._version = version
@@ -69,6 +73,9 @@ class Dujiang:
         example = without_cut_off(EXAMPLE.read_text()).replace("timing: patient", f"timing: {self._timing}")
         if self._unit_count != EXAMPLE_UNITS or self._version:
             example = with_units(example, self._unit_count, self._version)
+        if self._launchers:
+            settings = f"  allow_non_loopback: true\n  launchers: {json.dumps(self._launchers)}\n"
+            example = example.replace("127.0.21.", "127.0.13.").replace("  time_zone:", settings + "  time_zone:", 1)
         return example
 
     def _start(self):
@@ -139,6 +146,10 @@ class Dujiang:
         marker = self._marker(dc)
         marker.parent.mkdir(parents=True, exist_ok=True)
         marker.touch()
+
+    def processes(self, dc: str) -> list[int]:
+        """The IDs of a data center's processes."""
+        return processes_in(self.data / "dc" / dc)
 
     def revive(self, dc):
         """Powers a data center on."""

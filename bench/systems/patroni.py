@@ -13,7 +13,7 @@ import time
 import urllib.error
 import urllib.request
 
-from . import READY_S, postgres_bin
+from . import READY_S, postgres_bin, processes_in
 from .pgbench import TPCB, Pgbench
 from .probe import PostgresWriter
 
@@ -152,6 +152,10 @@ class Patroni:
                 except ProcessLookupError:
                     pass
             time.sleep(0.005)
+
+    def processes(self, number: int) -> list[int]:
+        """The IDs of a node's processes."""
+        return processes_in(self.directory / f"node-{number + 1}")
 
     def switchover(self):
         """A planned switchover to the synchronous standby, by the API that patronictl uses."""

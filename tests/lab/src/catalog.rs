@@ -110,6 +110,8 @@ pub enum Equipment {
     Sidecar,
     /// A tenant with a member, and a disk that the tenant may try to fill.
     Tenant,
+    /// A witness, so that commits are in both regions.
+    Witness,
 }
 
 impl Fault {

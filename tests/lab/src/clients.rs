@@ -89,7 +89,7 @@ impl Loads {
 
     /// Waits until every unit has committed a write after `since`, a time on the history's clock. Returns the units that
     /// still have no such commit at the `deadline`.
-    pub(crate) async fn wait_for_commits(
+    pub async fn wait_for_commits(
         &self,
         since: Duration,
         deadline: Instant,

@@ -174,12 +174,13 @@ impl Testbed {
             launcher.extend(clock.launcher());
         }
 
-        let cluster = Cluster::prepare_in(networks)?
+        let mut cluster = Cluster::prepare_in(networks)?
             .with_lists(&[])?
             .with_fast_failover()?;
         match equipment {
             Equipment::Sidecar => visits::add_to_manifest(&cluster)?,
             Equipment::Tenant => tenant::add_to_manifest(&cluster)?,
+            Equipment::Witness => cluster = cluster.with_witness()?,
             Equipment::None | Equipment::Disk | Equipment::Clock => {}
         }
 
@@ -190,7 +191,7 @@ impl Testbed {
                 tenant::sign_up(&cluster)?;
                 Some(Disk::install(cluster.data(), &first_dc(), SHARED_DISK_MB)?)
             }
-            Equipment::None | Equipment::Clock | Equipment::Sidecar => None,
+            Equipment::None | Equipment::Clock | Equipment::Sidecar | Equipment::Witness => None,
         };
         cluster.wait_healthy().await?;
         tunnels::open(lab, &cluster);

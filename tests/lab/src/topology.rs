@@ -1,4 +1,4 @@
-//! The lab's topology: one network namespace per data center and one for clients, connected by the router.
+//! The lab's topology: one network namespace each for the data centers, the witness and the clients, connected by the router.
 
 use std::fs::File;
 use std::io;
@@ -21,10 +21,16 @@ const PREFIX: [u8; 2] = [10, 77];
 const DEVICE: &str = "wire0";
 /// The full path of the `ip` program, because iproute2 is not in every user's `PATH`.
 const IP: &str = "/usr/sbin/ip";
-/// Third octet of the client network and of each data center.
-const SUBNETS: [u8; 4] = [1, 11, 12, 13];
+/// Third octet of the client network, of each data center and of the witness.
+const SUBNETS: [u8; 5] = [1, 11, 12, 13, 14];
 /// Index of the network of clients, operators and tests.
 pub const CLIENTS: usize = 0;
+/// Index of the witness's network.
+pub const WITNESS: usize = 4;
+/// The networks of each region.
+pub const CHENGDU: &[usize] = &[1, 2];
+/// See [`CHENGDU`].
+pub const GUIYANG: &[usize] = &[3];
 /// The one-way latency between two networks in the same region, in microseconds.
 const INTRA_REGION_US: u64 = 1_000;
 const INTER_REGION_US: u64 = 6_000;
@@ -164,6 +170,22 @@ impl Lab {
         }
     }
 
+    /// Changes both directions of each link between two groups of networks.
+    pub fn change_between(&self, one: &[usize], other: &[usize], change: impl Fn(&mut Link)) {
+        for (&a, &b) in one.iter().flat_map(|a| other.iter().map(move |b| (a, b))) {
+            self.links.change(a, b, &change);
+            self.links.change(b, a, &change);
+        }
+    }
+
+    /// Resets all links, and gives the regions and the witness a round trip of 15 ms to each other.
+    pub fn separate_regions(&self) {
+        self.heal();
+        let far = |link: &mut Link| link.delay_us = 7_500;
+        self.change_between(CHENGDU, GUIYANG, far);
+        self.change_between(&[CHENGDU, GUIYANG].concat(), &[WITNESS], far);
+    }
+
     /// Partitions a network from all others.
     pub fn isolate(&self, network: usize) {
         self.change_out(network, |link| link.cut = true);
@@ -289,6 +311,6 @@ mod tests {
         assert_eq!(baseline(guiyang_1, CLIENTS).delay_us, INTER_REGION_US);
         assert_eq!(route([10, 77, 13, 10]), Some(guiyang_1));
         assert_eq!(route([10, 78, 13, 10]), None);
-        assert_eq!(route([10, 77, 14, 1]), None);
+        assert_eq!(route([10, 77, 15, 1]), None);
     }
 }

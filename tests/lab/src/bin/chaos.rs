@@ -66,6 +66,9 @@ struct Args {
     /// Run this many rounds of every drill
     #[arg(long, group = "mode", value_parser = clap::value_parser!(u32).range(1..))]
     drills: Option<u32>,
+    /// Run this command among the lab's clients, with 15 ms between the regions, as for `bench/run regional-commit`
+    #[arg(long, group = "mode", num_args = 1.., allow_hyphen_values = true)]
+    exec: Vec<String>,
     /// Run only the row's cells whose column name contains this text, such as "load"
     #[arg(long, requires = "row")]
     phase: Option<String>,
@@ -118,6 +121,19 @@ fn main() -> ExitCode {
 
 fn run(args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
     let lab = Lab::set_up(args.seed)?;
+    if let [program, arguments @ ..] = args.exec.as_slice() {
+        lab.separate_regions();
+        let launchers = serde_json::to_string(&lab.networks().launchers)?;
+        let mut command = Command::new(program);
+        let status = command
+            .args(arguments)
+            .env("DUJIANG_LAB_LAUNCHERS", launchers)
+            .status()?;
+        return status
+            .success()
+            .ok_or_else(|| format!("{program}: {status}").into());
+    }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -2,6 +2,7 @@
 
 mod faults;
 mod partition;
+mod regions;
 mod remedies;
 mod router;
 mod sequences;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
+use dujiang_lab::clients::Loads;
 use dujiang_lab::topology::Lab;
 use dujiang_platform::cluster::{TIMEOUT, exclusive_lock};
 use tokio::time::{sleep, timeout};
@@ -37,6 +39,16 @@ fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
 async fn wait_for_acknowledgements(load: &Load<Request>, count: u64) {
     let acknowledged = timeout(TIMEOUT, async {
         while load.progress().acknowledged < count {
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    acknowledged.await.unwrap();
+}
+
+/// Like [`wait_for_acknowledgements`], for the loads of a testbed.
+async fn wait_for_payments(load: &Loads, count: u64) {
+    let acknowledged = timeout(TIMEOUT, async {
+        while load.acknowledged() < count {
             sleep(POLL_INTERVAL).await;
         }
     });
