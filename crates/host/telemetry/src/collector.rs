@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::telemetry::MetricsSpec;
+use dujiang_service::files::FileVersion;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -59,9 +60,14 @@ pub async fn run(
 /// Keeps `inventory` equal to the agent's resource cache. This loop is separate from [`reconcile`], which may wait for a
 /// child process, so that a removed host loses its access without that delay.
 async fn refresh(cache: &Path, inventory: &watch::Sender<Option<Arc<Inventory>>>) {
+    let mut known = None;
     loop {
         sleep(REFRESH_INTERVAL).await;
-        inventory.send_replace(read_inventory(cache));
+        let version = FileVersion::of(cache);
+        if version != known || inventory.borrow().is_none() {
+            inventory.send_replace(read_inventory(cache));
+            known = version;
+        }
     }
 }
 
