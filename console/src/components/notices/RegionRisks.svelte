@@ -6,16 +6,8 @@
 
   const { risks }: { risks: RegionRisk[] } = $props();
 
-  const groups = $derived.by(() => {
-    const byKey = new Map<string, { first: RegionRisk; names: string[] }>();
-    for (const risk of risks) {
-      const key = `${risk.region} ${risk.subject} ${risk.cost}`;
-      const group = byKey.get(key) ?? { first: risk, names: [] };
-      byKey.set(key, group);
-      if (risk.name) group.names.push(risk.name);
-    }
-    return [...byKey];
-  });
+  const keyOf = ({ region, subject, cost }: RegionRisk) => `${region} ${subject} ${cost}`;
+  const keys = $derived(risks.map(keyOf).filter((key, index, all) => all.indexOf(key) === index));
 </script>
 
 {#if risks.length}
@@ -24,10 +16,12 @@
     <table>
       <thead><tr><th>{text.region}</th><th>{text.stops}</th><th>{text.cost}</th></tr></thead>
       <tbody>
-        {#each groups as [key, { first, names }] (key)}
+        {#each keys as key (key)}
+          {const group = $derived(risks.filter((risk) => keyOf(risk) === key))}
+          {const first = $derived(group[0]!)}
           <tr>
             <td>{first.region}</td>
-            <td class="names">{text.subjects[first.subject]} {names.join(', ')}</td>
+            <td class="names">{text.subjects[first.subject]} {group.map(({ name }) => name).join(', ')}</td>
             <td>{text.costs[first.cost]}</td>
           </tr>
         {/each}
