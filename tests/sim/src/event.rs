@@ -251,8 +251,8 @@ pub struct Scheduled {
     /// The incarnation of the owner for which the event is meant. The event is dropped if the owner has restarted
     /// since. `None` matches any incarnation.
     pub incarnation: Option<u64>,
-    /// What happens at that time.
-    pub event: Event,
+    /// What happens at that time. The box keeps the entries of the queue small, because the queue moves them often.
+    pub event: Box<Event>,
 }
 
 impl PartialEq for Scheduled {
@@ -292,7 +292,7 @@ impl Queue {
             number: self.count,
             owner,
             incarnation: life,
-            event,
+            event: Box::new(event),
         }));
     }
 

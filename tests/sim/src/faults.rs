@@ -167,7 +167,7 @@ impl World {
 
         for event in self.processes.thaw(proc) {
             self.queue
-                .push(self.now, event.owner, event.incarnation, event.event);
+                .push(self.now, event.owner, event.incarnation, *event.event);
         }
     }
 

@@ -167,7 +167,7 @@ impl World {
 
             let owner = event.owner;
             if let Dispatch::Run(event) = self.processes.dispatch(event) {
-                self.handle(owner, event.event);
+                self.handle(owner, *event.event);
                 self.check();
             }
         }

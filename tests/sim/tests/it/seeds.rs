@@ -95,6 +95,13 @@ fn seed_ranges_are_disjoint() {
     );
 }
 
+/// A firewall refuses the standbys while flap protection forbids an election, so the home needs another sync set.
+#[test]
+fn refused_standbys_do_not_block_a_home_that_stays() {
+    let outcome = run(2_027_010_900_276, &Options::new(Scenario::RegionLoss));
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+}
+
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn calm() {

@@ -348,14 +348,26 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
         ));
     }
 
-    let refuses =
-        || fencing::home_refuses_standbys(view).then_some("its database refuses connections");
-    let reason = view.lapsed(memory).or_else(refuses)?;
+    if let Some(reason) = view.lapsed(memory) {
+        return Some(replace_home(view, memory, reason));
+    }
+
+    // A firewall refuses connections too. If no election can begin, the home may well run, and then needs another sync
+    // set.
+    fencing::home_refuses_standbys(view)
+        .then(|| replace_home(view, memory, "its database refuses connections"))
+        .filter(|decision| matches!(decision, Decision::Change(_)))
+}
+
+/// Starts an election because the home seems lost for the given reason, or names the rule that forbids the election.
+fn replace_home(view: &View, memory: &ControllerState, reason: &str) -> Decision {
+    let status = &view.unit.status;
+    let home = &status.home;
     if view.promised_ms() > 0 {
-        return Some(blocked(
+        return blocked(
             Rule::OneHome,
             format!("{home} is unreachable, but other replicas extend its lease"),
-        ));
+        );
     }
 
     if status.forced.is_none()
@@ -364,7 +376,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
         let reason = format!(
             "{home} is unreachable and {reason}, but a failover cannot be proven: {missing}"
         );
-        return Some(blocked(Rule::NothingLost, reason));
+        return blocked(Rule::NothingLost, reason);
     }
 
     let flap_verdict = if status.forced.is_some() {
@@ -372,15 +384,15 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
     } else {
         match flapping(view, memory) {
             Ok(seen) => Rule::Flapping.allows(seen),
-            Err(rejection) => return Some(keep(rejection.to_string())),
+            Err(rejection) => return keep(rejection.to_string()),
         }
     };
 
-    Some(begin_election(
+    begin_election(
         view,
         format!("{home} is unreachable and {reason}"),
         flap_verdict,
-    ))
+    )
 }
 
 /// Starts an election under the next epoch, from any phase, because the home is known not to serve. Flap protection
