@@ -44,6 +44,8 @@ def failover(size, is_silent=False):
 
             gap = sample_write_gap(writer, fail, directory, event_kills=True)
             system.kill(place)
+            # A stopped helper, such as an archiver, does not notice the end of its parent.
+            signal_all(system.processes(place), signal.SIGKILL)
             wait_until("the processes have ended", lambda: not system.processes(place))
             return gap
 

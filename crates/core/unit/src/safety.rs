@@ -4,6 +4,7 @@
 //! it could lose commits, create a second primary, or not restore service.
 
 use std::fmt;
+use std::time::Duration;
 
 use dujiang_api::unit::rpo::HostStats;
 use dujiang_api::unit::{FailoverPolicy, LastFailover};
@@ -12,6 +13,7 @@ use dujiang_types::rule::Verdict;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::fencing;
 use crate::view::{ControllerState, View};
 pub use crate::view::{SafetyContext, Serving};
 
@@ -322,6 +324,9 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Rule
 /// The failover is delayed if the unit has already failed over within the flapping window and the home may only be
 /// stalled: its agent is unreachable, but its gateway reports. The primary has stopped by then, so the delay ends after
 /// `home_grace_ms`, without an operator. The failover is counted in [`LastFailover`].
+///
+/// A stalled server refuses no connection, so a refusal ends the delay. A firewall can refuse too, and must not cause
+/// one election after another, so a refusal counts only once the last failover is older than `home_grace_ms`.
 pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, RuleViolation> {
     let home = &view.unit.status.home;
     let Some(previous) = recent_failover(view) else {
@@ -338,6 +343,20 @@ pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, 
     }
 
     let grace_ms = view.timing.home_grace_ms;
+    let is_settled = |last: &LastFailover| last.at + Duration::from_millis(grace_ms) < view.wall;
+    if view
+        .unit
+        .status
+        .last_failover
+        .as_ref()
+        .is_some_and(is_settled)
+        && fencing::home_refuses_standbys(view)
+    {
+        return Ok(format!(
+            "{previous}, but the database in {home} refuses connections"
+        ));
+    }
+
     if view.stopped(memory, grace_ms).is_some() {
         return Ok(format!(
             "{previous}, but {home} did not return within {grace_ms} ms"

@@ -36,6 +36,23 @@ fn promotion_waits_one_read_lease_after_the_last_standby_has_detached() {
 }
 
 #[test]
+fn refusal_ends_flap_protection_unless_the_last_failover_has_just_happened() {
+    for (age_ms, elects) in [(100, false), (30_000, true)] {
+        let mut harness = killed(&["b", "c"]);
+        harness.gateway("a", 10, 0);
+        let at_ms = i64::try_from(harness.now_ms).unwrap() - age_ms;
+        harness.unit.status.last_failover = Some(dujiang_api::unit::LastFailover {
+            at: Timestamp::from_millisecond(at_ms).unwrap(),
+            from: dc("b"),
+            consecutive: 1,
+        });
+
+        let has_begun = matches!(harness.decide(), Decision::Change(change) if change.status.phase == Phase::Electing);
+        assert_eq!(has_begun, elects, "{age_ms}");
+    }
+}
+
+#[test]
 fn standby_that_still_streams_shows_that_the_home_runs() {
     let mut harness = killed(&["c"]);
     harness.unit.status.claims = vec![claim(1, "a", &["c"])];
