@@ -4,6 +4,8 @@ import bisect
 import collections
 import http.client
 import json
+import os
+import socket
 import threading
 import time
 import uuid
@@ -126,16 +128,22 @@ class PostgresWriter:
             dbname=database,
             target_session_attrs="read-write",
             connect_timeout=2,
-            # Detects a dead server within the client timeout.
-            tcp_user_timeout=TIMEOUT_S * 1000,
         )
         self._connection.autocommit = True
+        self._socket = socket.socket(fileno=os.dup(self._connection.fileno()))
 
     def write(self):
-        with self._connection.cursor() as cursor:
-            cursor.execute("INSERT INTO probe DEFAULT VALUES")
+        # libpq has no timeout for a query, and the kernel of a stopped server still acknowledges packets.
+        timeout = threading.Timer(TIMEOUT_S, self._socket.shutdown, [socket.SHUT_RDWR])
+        timeout.start()
+        try:
+            with self._connection.cursor() as cursor:
+                cursor.execute("INSERT INTO probe DEFAULT VALUES")
+        finally:
+            timeout.cancel()
 
     def close(self):
+        self._socket.close()
         self._connection.close()
 
 

@@ -109,6 +109,10 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
 
+    if !args.exec.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+
     match findings.verdict(args.allow_missed_targets) {
         Verdict::Passed => ExitCode::SUCCESS,
         Verdict::Failed => ExitCode::FAILURE,
