@@ -3,6 +3,7 @@
 use dujiang_types::ParseError;
 use jiff::Timestamp;
 use jiff_cron::Schedule;
+use jiff_of_cron::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -97,29 +98,36 @@ pub struct AutoscaleSpec {
 pub struct JobSpec {
     /// The request's path, which also identifies the job.
     pub path: String,
-    /// A cron expression in UTC: five fields, or six that start with the second.
+    /// A cron expression: five fields, or six that start with the second. It is in UTC, unless it begins with a time zone,
+    /// as in `CRON_TZ=Asia/Shanghai 30 0 1 * *`.
     pub schedule: String,
 }
 
-/// The first time after `at` that a cron expression in UTC matches. Fails if it is invalid or has no such time.
+/// The first time after `at` that a cron expression matches. Fails if it is invalid or has no such time.
 pub fn next_tick(schedule: &str, at: Timestamp) -> Result<Timestamp, ParseError> {
-    let second = if schedule.split_whitespace().count() == 5 {
+    let invalid = || ParseError::Schedule {
+        text: schedule.to_owned(),
+    };
+    let (zone, fields) = match schedule.trim_start().strip_prefix("CRON_TZ=") {
+        Some(rest) => {
+            let (name, fields) = rest.split_once(char::is_whitespace).ok_or_else(invalid)?;
+            (TimeZone::get(name).map_err(|_| invalid())?, fields.trim())
+        }
+        None => (TimeZone::UTC, schedule),
+    };
+    let second = if fields.split_whitespace().count() == 5 {
         "0 "
     } else {
         ""
     };
-    let invalid = || ParseError::Schedule {
-        text: schedule.to_owned(),
-    };
 
-    let parsed: Schedule = format!("{second}{schedule}")
+    let parsed: Schedule = format!("{second}{fields}")
         .parse()
         .map_err(|_| invalid())?;
-    // jiff-cron has its own version of jiff.
     let after =
-        jiff_cron::jiff::Timestamp::from_nanosecond(at.as_nanosecond()).map_err(|_| invalid())?;
+        jiff_of_cron::Timestamp::from_nanosecond(at.as_nanosecond()).map_err(|_| invalid())?;
     let next = parsed
-        .after(after.to_zoned(jiff_cron::jiff::tz::TimeZone::UTC))
+        .after(after.to_zoned(zone))
         .next();
     next.and_then(|time| Timestamp::from_second(time.timestamp().as_second()).ok())
         .ok_or_else(invalid)
@@ -150,8 +158,11 @@ mod tests {
         assert_eq!(next("30 2 * * Mon-Fri").unwrap(), "2026-01-05T02:30:00Z");
         assert_eq!(next("*/5 * * * * *").unwrap(), "2026-01-02T03:04:10Z");
         assert_eq!(
-            [next(""), next("61 * * * *"), next("0 0 30 2 *")],
-            [None, None, None]
+            next("CRON_TZ=Asia/Shanghai 30 0 1 * *").unwrap(),
+            "2026-01-31T16:30:00Z"
         );
+        for invalid in ["", "61 * * * *", "0 0 30 2 *", "CRON_TZ=Chengdu 0 0 * * *"] {
+            assert_eq!(next(invalid), None, "{invalid}");
+        }
     }
 }

@@ -39,7 +39,8 @@ pub struct ProcessSpec {
     /// keeps its value, and a new worker follows its application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub singleton: Option<bool>,
-    /// A cron expression in UTC: five fields, or six that start with the second.
+    /// A cron expression: five fields, or six that start with the second. It is in UTC, unless it begins with a time zone,
+    /// as in `CRON_TZ=Asia/Shanghai 30 0 1 * *`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
     /// Seconds after which a release or scheduled command is stopped; one hour by default.
