@@ -2,11 +2,14 @@
 
 A backup has one JSON object on each line:
 
-    {"format": 1}
+    {"format": 2}
+    {"schema": "reports"}                             the schema of the next records; null is the service's own
     {"sql": "CREATE TABLE ...", "session": {...}}     a statement, and the session variables it needs
     {"view": "CREATE VIEW ...", "session": {...}}     a view, which may use views that come later
     {"table": "orders", "rows": 2, "checksum": "71"}  a table's content in the backup's snapshot
     {"end": true}
+
+Format 1 has only the service's own schema.
 
 mariadb-dump is not used, because it cannot compute checksums in its snapshot, and rounds FLOAT values.
 """
@@ -21,11 +24,12 @@ import pymysql
 
 import loading
 import member
+import schemas
 import server
 import volume
 from member import DATABASE, Refusal, execute, query, quote
 
-FORMAT = 1
+FORMAT = 2
 BATCH_BYTES = 512 * 1024
 SCRATCH_SOCKET = "/tmp/scratch.sock"
 # Values return exactly as they were stored, also values that a strict session would refuse.
@@ -126,8 +130,9 @@ def emit_rows(connection, table):
         emit({"sql": insert + ",".join(batch)})
 
 
-def read_schema(connection):
+def read_schema(connection, schema):
     """Returns the records that come before the rows, the names of the tables, and the records that come after the rows."""
+    connection.select_db(schema)
     [(collation,)] = query(connection, "SELECT default_collation_name FROM information_schema.schemata WHERE schema_name = DATABASE()")
     before = [{"sql": f"ALTER DATABASE COLLATE {collation}"}]
     tables = []
@@ -144,7 +149,7 @@ def read_schema(connection):
             continue
 
         # A default value names its sequence together with the database, and a restore may use another database.
-        before.append({"sql": row[1].replace(f"nextval({quote(DATABASE)}.", "nextval(")})
+        before.append({"sql": row[1].replace(f"nextval({quote(schema)}.", "nextval(")})
         if kind != "SEQUENCE":
             tables.append(name)
 
@@ -168,40 +173,57 @@ def without_counters(schema):
     return re.sub(r" AUTO_INCREMENT=\d+", "", json.dumps(schema))
 
 
+def read_schemas(connection):
+    return {name: read_schema(connection, name) for name in schemas.existing(connection)}
+
+
 def backup():
-    connection = member.connect(database=DATABASE)
+    connection = member.connect()
     set_session(connection, DATA_SESSION)
-    schema = read_schema(connection)
+    definitions = read_schemas(connection)
     execute(connection, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
 
     operation = loading.unfinished_operation(connection)
     if operation:
         raise Refusal(f"The database is incomplete until the {operation} has finished, so there is nothing to back up")
 
-    before, tables, after = schema
-    for record in [{"format": FORMAT}, *before]:
-        emit(record)
+    def each_schema():
+        for name, definition in definitions.items():
+            connection.select_db(name)
+            emit({"schema": None if name == DATABASE else name})
+            yield definition
 
-    for table in tables:
-        emit_rows(connection, table)
-        emit(measure(connection, table))
+    # A table can take its default values from a sequence of another schema.
+    emit({"format": FORMAT})
+    for is_table in (False, True):
+        for before, _tables, _after in each_schema():
+            for record in before:
+                if record["sql"].startswith("CREATE TABLE") == is_table:
+                    emit(record)
 
-    for kind, name in query(connection, OBJECTS):
-        if kind == "SEQUENCE":
-            [(value, cycles)] = query(connection, f"SELECT next_not_cached_value, cycle_count FROM {quote(name)}")
-            emit({"sql": f"DO SETVAL({quote(name)}, {value}, 0, {cycles})"})
+    for _before, tables, _after in each_schema():
+        for table in tables:
+            emit_rows(connection, table)
+            emit(measure(connection, table))
+
+        for kind, name in query(connection, OBJECTS):
+            if kind == "SEQUENCE":
+                [(value, cycles)] = query(connection, f"SELECT next_not_cached_value, cycle_count FROM {quote(name)}")
+                emit({"sql": f"DO SETVAL({quote(name)}, {value}, 0, {cycles})"})
 
     # The snapshot covers rows, but not definitions.
-    if without_counters(read_schema(connection)) != without_counters(schema):
+    if without_counters(read_schemas(connection)) != without_counters(definitions):
         raise Refusal("The schema changed during the backup; run the backup again")
 
-    for record in [*after, {"end": True}]:
-        emit(record)
+    for _before, _tables, after in each_schema():
+        for record in after:
+            emit(record)
+    emit({"end": True})
 
 
 def read_records():
     """Returns the records on standard input. The format is checked at once, and the end marker last."""
-    if parse(sys.stdin.buffer.readline()).get("format") != FORMAT:
+    if parse(sys.stdin.buffer.readline()).get("format") not in (1, FORMAT):
         raise Refusal("The input is not a backup of a MariaDB service")
 
     def records():
@@ -237,6 +259,7 @@ def create_views(connection, views):
         waiting = []
         for view in views:
             try:
+                connection.select_db(view["in"])
                 apply(connection, view["view"], view["session"])
             except pymysql.MySQLError as error:
                 if error.args[0] != UNKNOWN_TABLE:
@@ -249,24 +272,33 @@ def create_views(connection, views):
     return []
 
 
-def load(connection, records):
-    """Loads a backup into the empty database, compares every table with the backup, and returns a summary."""
+def load(connection, records, socket=member.SOCKET):
+    """Loads a backup into the empty schemas, compares every table with the backup, and returns a summary."""
     set_session(connection, DATA_SESSION)
     expected = []
     views = []
+    schema = DATABASE
     for record in records:
         loading.require_space()
-        if "table" in record:
-            expected.append(record)
+        if "schema" in record:
+            if record["schema"] == DATABASE:
+                raise Refusal(f"The backup has a second schema named {DATABASE}; restore it into a service with another name")
+            schema = schemas.checked(record["schema"] or DATABASE)
+            with member.connect(socket=socket) as admin:
+                schemas.create(admin, schema)
+            connection.select_db(schema)
+        elif "table" in record:
+            expected.append((schema, record))
         elif "view" in record:
-            views.append(record)
+            views.append(record | {"in": schema})
         elif "sql" in record:
             apply(connection, record["sql"], record.get("session"))
         else:
             raise Refusal("The backup has an unknown record; use another backup")
 
     broken_views = create_views(connection, views)
-    for record in expected:
+    for schema, record in expected:
+        connection.select_db(schema)
         found = measure(connection, record["table"])
         if found != record:
             raise Refusal(
@@ -274,7 +306,7 @@ def load(connection, records):
                 f"instead of {record['rows']} rows with checksum {record['checksum']}"
             )
 
-    summary = f"{len(expected)} tables with {sum(record['rows'] for record in expected)} rows; all row counts and checksums match."
+    summary = f"{len(expected)} tables with {sum(record['rows'] for _schema, record in expected)} rows; all row counts and checksums match."
     if broken_views:
         summary += f" {len(broken_views)} views were left out, because they use tables that do not exist."
     return summary
@@ -295,7 +327,7 @@ def verify():
             server.create(server.SCRATCH, SCRATCH_SOCKET)
             with server.standalone(server.SCRATCH, SCRATCH_SOCKET, "--innodb-flush-log-at-trx-commit=0"):
                 with loading.connect_as_owner(SCRATCH_SOCKET) as connection:
-                    summary = load(connection, records)
+                    summary = load(connection, records, SCRATCH_SOCKET)
         finally:
             volume.remove(server.SCRATCH)
     print(f"A scratch server restored {summary}")

@@ -12,17 +12,38 @@ spec:
     - backup.py
     - ballot.py
     - damage.py
+    - differences.py
     - dump_import.py
     - dump_reader.py
     - election.py
     - loading.py
     - member.py
     - metrics.py
+    - schemas.py
     - server.py
+    - settings.py
     - start.py
     - status.py
     - volume.py
-  parameters: {}
+  parameters:
+    schemas:
+      default: ""
+      description: Further schemas besides the service's own, separated by commas. Removing a name keeps its data
+    lower_case_table_names:
+      default: "0"
+      choices: ["0", "1"]
+      fixed: true
+      description: With 1, the names of schemas and tables are stored in lower case, and match in any case
+    sql_mode:
+      default: STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER,NO_ENGINE_SUBSTITUTION
+      description: The SQL mode of new sessions
+    slow_query_s:
+      default: ""
+      description: Logs each statement that takes more seconds than this, with its values. Empty logs nothing
+    accept_differences:
+      default: "false"
+      choices: ["false", "true"]
+      description: Whether an import loads the constructs of MySQL that MariaDB treats differently
   loss:
     data_center: Nothing that was acknowledged.
     region: Commits that the surviving member had not written to its volume.

@@ -16,7 +16,7 @@ from server import DATA
 LOGGED = re.compile(rb"\[ERROR\] InnoDB: .*(?:corrupt|Failed to read page)")
 TABLES = """
 SELECT table_schema, table_name FROM information_schema.tables
-WHERE table_schema IN (%s, 'dujiang_member', 'mysql') AND table_type <> 'VIEW' AND NOT engine <=> 'CSV'
+WHERE table_schema NOT IN ('information_schema', 'performance_schema', 'sys') AND table_type <> 'VIEW' AND NOT engine <=> 'CSV'
 """
 
 
@@ -39,7 +39,7 @@ def check_tables(connection: pymysql.Connection) -> None:
     known = query(connection, "SELECT name FROM information_schema.innodb_sys_tables WHERE name LIKE '%/%'")
     note([name for (name,) in known if not re.search("/(?:FTS_|#sql)", name) and not os.path.exists(f"{DATA}/{name}.frm")])
 
-    for schema, table in query(connection, TABLES, (member.DATABASE,)):
+    for schema, table in query(connection, TABLES):
         messages = query(connection, f"CHECK TABLE {quote(schema)}.{quote(table)}")
         if any(kind.lower() == "error" for _table, _operation, kind, _text in messages):
             note([table])

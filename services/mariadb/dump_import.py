@@ -1,19 +1,25 @@
-"""The `import` script: loads a dump of MySQL 5.7, MySQL 8 or MariaDB into the empty database.
+"""The `import` script: loads a dump of MySQL 5.7, MySQL 8 or MariaDB into empty schemas.
+
+The script reads the dump twice. The first pass loads nothing, and names all that MariaDB lacks or treats differently.
 
 The dump is untrusted. No command-line client reads the dump, so commands such as `\\!` do not exist,
 and the statements run with only an application's rights. The patterns in this file give clear
 messages and adapt the dump; the server's privileges are the security boundary.
 """
 
+import gzip
 import re
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 
 import pymysql
 
+import differences
 import dump_reader
 import loading
 import member
+import schemas
+import volume
 from dump_reader import NAME, QUOTED, unquote
 from member import DATABASE, Refusal, execute, query, quote
 
@@ -36,10 +42,8 @@ SKIPPED = re.compile(
 )
 ALLOWED = re.compile(rb"(?:SET|CREATE|DROP|ALTER|COMMIT|BEGIN|START TRANSACTION|(?:DO|SELECT) SETVAL)\b", re.I)
 CREATE_TABLE = re.compile(rb"CREATE (?:OR REPLACE )?TABLE (?:IF NOT EXISTS )?(" + NAME + rb")", re.I)
-CREATE_EVENT = re.compile(rb"CREATE (?:DEFINER\S+ )?EVENT (" + NAME + rb")", re.I)
 # MariaDB's dumps contain the values of generated columns, which the server computes again.
 GENERATED_VALUE_IGNORED = 1906
-NO_PRIMARY_KEY = 1173
 
 OBJECT_COUNT = """
 SELECT (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = %(name)s)
@@ -71,17 +75,80 @@ def adapt(match):
     return match[0]
 
 
-class Loader:
+def head_of(statement: bytes) -> bytes:
+    return b" ".join(VERSION_MARKS.sub(b" ", statement[:1000]).split())
+
+
+class Pass:
+    """One reading of the dump."""
+
     def __init__(self, connection: pymysql.Connection, dump: dump_reader.Dump) -> None:
         self.connection = connection
         self.dump = dump
-        self.is_from_mysql_8 = False
-        self.has_declared_collation = False
-        self.table_collations = Counter()
-        self.source_database = None
-        # The rows of each table according to the dump's text.
-        self.expected = {}
         self.subject = "the start of the dump"
+
+    def read(self) -> None:
+        try:
+            for statement in self.dump.statements():
+                self.load(statement)
+        except Refusal as refusal:
+            raise Refusal(f"{refusal}{self.dump.encoding_hint()}") from refusal
+        except pymysql.MySQLError as error:
+            raise Refusal(f"The import failed at {self.subject}: {error.args[-1]}{self.dump.encoding_hint()}") from error
+
+    def run(self, statement: bytes) -> None:
+        execute(self.connection, self.dump.encode(statement))
+
+    def follow_charset(self) -> None:
+        """Asks the server how to read the next lines, because a dump also sets its character set from variables."""
+        execute(self.connection, "SET character_set_results = utf8mb4")
+        [(self.dump.charset,)] = query(self.connection, "SELECT @@character_set_client")
+
+
+class Survey(Pass):
+    """Runs only the statements that choose a character set."""
+
+    def __init__(self, connection: pymysql.Connection, dump: dump_reader.Dump) -> None:
+        super().__init__(connection, dump)
+        self.findings = differences.Findings()
+        # None stands for the definitions before the first USE.
+        self.databases = set()
+
+    def load(self, statement: bytes) -> None:
+        if dump_reader.INSERT.match(statement):
+            return
+
+        head = head_of(statement)
+        self.findings.examine(statement)
+        if database := SELECTS_DATABASE.match(head):
+            self.databases.add(unquote(database[1]))
+        elif head[:6].upper() == b"CREATE" and not self.databases:
+            self.databases.add(None)
+        elif head[:3].upper() == b"SET" and re.search(rb"NAMES|character_set_client|cs_client", head, re.I):
+            self.subject = repr(head[:80].decode(errors="replace"))
+            self.run(ADAPTED.sub(adapt, statement))
+            self.follow_charset()
+
+    def targets(self) -> dict[str | None, str]:
+        """The schema for each database. A single database goes into the service's own schema, unless the service has its name."""
+        with member.connect() as connection:
+            known = {*schemas.declared(), *schemas.existing(connection)}
+
+        keeps_names = len(self.databases - {None}) > 1
+        is_kept = lambda name: name and (keeps_names or schemas.stored_name(name) in known)
+        return {name: schemas.checked(name) if is_kept(name) else DATABASE for name in self.databases or {None}}
+
+
+class Loader(Pass):
+    def __init__(self, connection: pymysql.Connection, dump: dump_reader.Dump, targets: dict[str | None, str]) -> None:
+        super().__init__(connection, dump)
+        self.targets = targets
+        self.schema = DATABASE
+        self.is_from_mysql_8 = False
+        self.with_declared_collation = set()
+        self.table_collations = defaultdict(Counter)
+        # The rows of each schema and table according to the dump's text.
+        self.expected = {}
         execute(connection, "SET SESSION max_error_count = 65535")
 
     def load(self, statement):
@@ -90,17 +157,15 @@ class Loader:
             self.insert(statement, *counted)
             return
 
-        head = b" ".join(VERSION_MARKS.sub(b" ", statement[:1000]).split())
+        head = head_of(statement)
         self.is_from_mysql_8 |= b"utf8mb4_0900_" in statement
         if self.dump.is_foreign(statement) and not SKIPPED.match(head):
             # The server would store question marks in a comment or a routine, and at most warn.
             raise Refusal(f"The statement that ends at line {self.dump.line_number} is not in {self.dump.charset}, which the dump declares")
 
         if database := SELECTS_DATABASE.match(head):
-            self.select_database(unquote(database[1]))
+            self.select(self.targets[unquote(database[1])])
             self.declare_collation(head[database.end() :])
-        elif event := CREATE_EVENT.match(head):
-            raise Refusal(f"The dump has the event {unquote(event[1])}, and the service runs no events; dump with --skip-events")
         elif table := CREATE_TABLE.match(head):
             self.create_table(statement, unquote(table[1]))
         elif SKIPPED.match(head):
@@ -115,19 +180,11 @@ class Loader:
         else:
             raise Refusal(f"The dump has a statement that mysqldump does not write: {head[:40].decode(errors='replace')!r}")
 
-    def run(self, statement: bytes) -> None:
-        execute(self.connection, self.dump.encode(statement))
-
-    def follow_charset(self) -> None:
-        """Asks the server how to read the next lines, because a dump also sets its character set from variables."""
-        execute(self.connection, "SET character_set_results = utf8mb4")
-        [(self.dump.charset,)] = query(self.connection, "SELECT @@character_set_client")
-
     def declare_collation(self, options: bytes) -> None:
         if declared := DATABASE_OPTION.findall(options):
             self.subject = "the database's collation"
             self.run(b"ALTER DATABASE " + ADAPTED.sub(adapt, b" ".join(declared)))
-            self.has_declared_collation = True
+            self.with_declared_collation.add(self.schema)
 
     def settle_collation(self) -> None:
         """Gives the database the most common collation of its tables, unless the dump declares a collation.
@@ -135,8 +192,8 @@ class Loader:
         Parameters of routines, and later tables, take the database's collation. The server refuses to compare them with
         a column of another collation.
         """
-        if self.table_collations and not self.has_declared_collation:
-            [(collation, _tables)] = self.table_collations.most_common(1)
+        if self.table_collations[self.schema] and self.schema not in self.with_declared_collation:
+            [(collation, _tables)] = self.table_collations[self.schema].most_common(1)
             if collation != database_collation(self.connection):
                 execute(self.connection, f"ALTER DATABASE COLLATE {collation}")
 
@@ -148,25 +205,21 @@ class Loader:
         # MySQL 8 omits its default collation, as in `RETURNS varchar(20) CHARSET utf8mb4`.
         return BARE_UTF8MB4.sub(lambda match: match[0] + (b" COLLATE utf8mb4_0900_ai_ci" if match["bare"] else b""), statement)
 
-    def select_database(self, name):
-        if self.source_database not in (None, name):
-            raise Refusal(f"The dump has the databases {self.source_database} and {name}; dump only one database")
-        self.source_database = name
+    def select(self, schema: str) -> None:
+        self.schema = schema
+        self.run(f"USE {quote(schema)}".encode())
 
     def create_table(self, statement, table):
         self.subject = f"table {table}"
-        engine = re.search(rb"\bENGINE\s*=\s*(\w+)", re.sub(QUOTED, b"", statement, flags=re.S), re.I)
 
         # Old dumps create a MyISAM table as a placeholder for each view, inside a version comment.
         if statement.startswith(b"/*!50001"):
             return
-        if engine and engine[1].lower() != b"innodb":
-            raise Refusal(f"Table {table} uses the engine {engine[1].decode()}, which Galera does not replicate; convert the table to InnoDB")
 
         self.run(ADAPTED.sub(adapt, statement))
-        self.expected.setdefault(table, 0)
+        self.expected.setdefault((self.schema, table), 0)
         for (collation,) in query(self.connection, TABLE_COLLATION, (table.encode().hex(),)):
-            self.table_collations[collation] += 1
+            self.table_collations[self.schema][collation] += 1
 
     def check_binary_values(self, statement: bytes, table: str) -> None:
         is_binary = dict(query(self.connection, COLUMNS, (table.encode().hex(),)))
@@ -179,7 +232,7 @@ class Loader:
 
     def insert(self, statement, table, rows):
         self.subject = f"table {table}"
-        self.expected[table] = self.expected.get(table, 0) + rows
+        self.expected[self.schema, table] = self.expected.get((self.schema, table), 0) + rows
         if self.dump.may_have_changed(statement):
             self.check_binary_values(statement, table)
 
@@ -195,32 +248,51 @@ class Loader:
             raise Refusal(f"An INSERT into table {table} is too large to check; dump with --net-buffer-length=16384")
 
 
-def load_dump():
-    """Loads standard input, and returns the number of rows that the dump has for each table, and the database's collation."""
-    dump = dump_reader.Dump(sys.stdin.buffer)
-    with loading.connect_as_owner() as connection:
-        loader = Loader(connection, dump)
-        try:
-            for statement in dump.statements():
-                loader.load(statement)
-            execute(connection, "COMMIT")
+class Spool:
+    """Standard input, with a copy on the volume for the second pass."""
+
+    def __init__(self, copy: gzip.GzipFile) -> None:
+        self.copy = copy
+
+    def read(self, size: int) -> bytes:
+        loading.require_space()
+        chunk = sys.stdin.buffer.read(size)
+        self.copy.write(chunk)
+        return chunk
+
+
+def survey_dump() -> Survey:
+    with gzip.open(volume.SPOOL_FILE, "wb", compresslevel=1) as copy, loading.connect_as_owner() as connection:
+        survey = Survey(connection, dump_reader.Dump(Spool(copy)))
+        survey.read()
+
+    if refusal := survey.findings.refusal(member.parameter("accept_differences") == "true"):
+        raise Refusal(f"Nothing was loaded. {refusal}")
+    return survey
+
+
+def load_dump(targets):
+    """Returns the number of rows that the dump has for each table, and each schema's collation."""
+    with gzip.open(volume.SPOOL_FILE) as copy, loading.connect_as_owner() as connection:
+        loader = Loader(connection, dump_reader.Dump(copy), targets)
+        loader.read()
+        execute(connection, "COMMIT")
+
+        collations = {}
+        for schema in sorted(set(targets.values())):
+            loader.select(schema)
             loader.settle_collation()
-        except Refusal as refusal:
-            raise Refusal(f"{refusal}{dump.encoding_hint()}") from refusal
-        except pymysql.MySQLError as error:
-            if error.args[0] == NO_PRIMARY_KEY:
-                raise Refusal(f"The {loader.subject} has no primary key, which Galera needs; add a primary key") from error
-            raise Refusal(f"The import failed at {loader.subject}: {error.args[-1]}{dump.encoding_hint()}") from error
-        return loader.expected, database_collation(connection)
+            collations[schema] = database_collation(connection)
+        return loader.expected, collations
 
 
 def compare(expected):
     """Counts the committed rows in a new session, and compares the counts with the dump's text."""
     with loading.connect_as_owner() as connection:
-        kinds = dict(query(connection, "SHOW FULL TABLES"))
-        for table, rows in expected.items():
+        for (schema, table), rows in expected.items():
+            connection.select_db(schema)
             history = " FOR SYSTEM_TIME ALL" if is_versioned(connection, table) else ""
-            found = query(connection, f"SELECT COUNT(*) FROM {quote(table)}{history}")[0][0] if table in kinds else "no"
+            [(found,)] = query(connection, f"SELECT COUNT(*) FROM {quote(table)}{history}")
             if found != rows:
                 raise Refusal(f"Table {table} has {found} rows after the import, but the dump has {rows} rows")
 
@@ -230,48 +302,63 @@ def is_versioned(connection, table):
     return query(connection, statement, (table,)) == (("SYSTEM VERSIONED",),)
 
 
-def is_empty():
+def require_empty(names):
     with member.connect() as connection:
-        return query(connection, OBJECT_COUNT, {"name": DATABASE})[0][0] == 0
+        for name in names:
+            if query(connection, OBJECT_COUNT, {"name": name})[0][0]:
+                raise Refusal(f"The schema {name} is not empty; an import needs a new service, or schemas without tables and routines")
 
 
-def close_empty_database():
-    not_empty = Refusal("The database is not empty; an import needs a new service, or a database without tables and routines")
+def close_empty_schemas(names):
     with member.connect() as connection:
         unfinished = loading.unfinished_operation(connection)
+        if unfinished == "restore":
+            raise Refusal("A restore has not completed; run the restore again")
+        loading.empty_schemas(connection, loading.half_loaded_schemas(connection))
 
-    if unfinished == "restore":
-        raise Refusal("A restore has not completed; run the restore again")
-    if not unfinished and not is_empty():
-        raise not_empty
-
+    require_empty(names)
     database = loading.ClosedDatabase("import")
-
-    # An application may have created a table just before its session ended.
-    if not unfinished and not is_empty():
+    try:
+        # An application may have created a table just before its session ended.
+        require_empty(names)
+    except Refusal:
         database.open()
-        raise not_empty
+        raise
 
-    database.empty()
+    database.empty(names)
     return database
 
 
-def main():
-    database = close_empty_database()
+def import_dump():
+    survey = survey_dump()
+    targets = survey.targets()
+    names = sorted(set(targets.values()))
+
+    database = close_empty_schemas(names)
     try:
-        expected, collation = load_dump()
+        expected, collations = load_dump(targets)
         compare(expected)
     except (Refusal, pymysql.MySQLError):
-        database.empty()
+        database.empty(names)
         database.open()
         raise
 
     database.open()
     # The platform keeps only the beginning of the output.
-    print(f"The database's collation is {collation}.")
-    for table, rows in sorted(expected.items()):
-        print(f"{table}: {rows} rows")
+    for schema, collation in collations.items():
+        print(f"In {schema}, the collation is {collation}.")
+    if survey.findings.different:
+        print(f"Accepted differences: {differences.listed(survey.findings.different)}.")
+    for (schema, table), rows in sorted(expected.items()):
+        print(f"{schema}.{table}: {rows} rows" if len(names) > 1 else f"{table}: {rows} rows")
     print(f"Imported {len(expected)} tables with {sum(expected.values())} rows; all row counts match the dump.")
+
+
+def main():
+    try:
+        import_dump()
+    finally:
+        volume.remove(volume.SPOOL_FILE)
 
 
 if __name__ == "__main__":

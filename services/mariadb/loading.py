@@ -9,6 +9,7 @@ import os
 import secrets
 
 import member
+import schemas
 from member import DATABASE, Refusal, execute, query, quote
 
 
@@ -23,9 +24,16 @@ def connect_as_owner(socket=member.SOCKET):
     return member.connect(member.OWNER, socket, database=DATABASE)
 
 
-def recreate_database(connection):
-    execute(connection, f"DROP DATABASE IF EXISTS {quote(DATABASE)}")
-    execute(connection, f"CREATE DATABASE {quote(DATABASE)}")
+def empty_schemas(connection, names, token=""):
+    """The comment marks the schemas as half loaded, for as long as the table `loading` has the same token."""
+    for name in names:
+        execute(connection, f"DROP DATABASE IF EXISTS {quote(name)}")
+        schemas.create(connection, name, token)
+
+
+def half_loaded_schemas(connection):
+    marked = "SELECT schema_name FROM information_schema.schemata JOIN dujiang_member.loading ON BINARY schema_comment = token"
+    return [name for (name,) in query(connection, marked)]
 
 
 def require_space():
@@ -48,14 +56,23 @@ class ClosedDatabase:
         if query(connection, "SELECT @@read_only")[0][0]:
             raise Refusal("This member is no longer the writer; run the operation again")
 
-    def empty(self):
+    def empty(self, names=None):
+        """Empties the named schemas. By default, empties the declared schemas, and drops all others."""
         with member.connect() as connection:
             self.require_writer(connection)
             if not query(connection, "SELECT 1 FROM dujiang_member.loading WHERE token = %s", (self.token,)):
                 raise Refusal("Another restore or import has started")
-            recreate_database(connection)
+
+            if names is None:
+                names = schemas.declared()
+                for name in set(schemas.existing(connection)) - set(names):
+                    execute(connection, f"DROP DATABASE {quote(name)}")
+            empty_schemas(connection, names, self.token)
 
     def open(self):
         with member.connect() as connection:
+            loaded = half_loaded_schemas(connection)
             if not execute(connection, "DELETE FROM dujiang_member.loading WHERE token = %s", (self.token,)):
                 raise Refusal("Another restore or import has started")
+            for name in loaded:
+                execute(connection, f"ALTER DATABASE {quote(name)} COMMENT ''")

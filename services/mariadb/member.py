@@ -32,6 +32,8 @@ SOLO_FILE = "/volume/solo"
 ADMIN = "dujiang_admin"
 # Has the rights of an application. Loads dumps and backups, and is the definer of their objects.
 OWNER = "dujiang_owner"
+# The server's default, which the scripts keep whatever the parameter says.
+SQL_MODE = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER,NO_ENGINE_SUBSTITUTION"
 
 
 class Refusal(Exception):
@@ -98,6 +100,10 @@ def read_cluster():
         return json.load(file)
 
 
+def parameter(name: str, default: str = "") -> str:
+    return read_cluster()["parameters"].get(name, default)
+
+
 def format_position(fields):
     """Formats integer fields for the status, for example `term=3 seqno=1841`."""
     return " ".join(f"{name}={value}" for name, value in fields.items() if value is not None)
@@ -124,6 +130,7 @@ def connect(user=ADMIN, socket=SOCKET, timeout_s=None, **options):
         password=password(user),
         charset="utf8mb4",
         autocommit=True,
+        sql_mode=SQL_MODE,
         read_timeout=timeout_s,
         **options,
     )

@@ -7,8 +7,8 @@ import time
 
 import pymysql
 
-import accounts
 import member
+import schemas
 from member import ADDRESS, ADMIN, OWNER, Refusal
 
 MARIADBD = "/usr/sbin/mariadbd"
@@ -33,6 +33,7 @@ local_infile=0
 character_set_server=utf8mb4
 collation_server=utf8mb4_general_ci
 max_allowed_packet=128M
+lower_case_table_names={lower_case_table_names}
 log_bin_trust_function_creators=1
 innodb_buffer_pool_size={buffer_pool_mib}M
 innodb_log_file_size=64M
@@ -51,7 +52,7 @@ read_only=1
 init_connect='CALL dujiang_member.admit()'
 innodb_flush_log_at_trx_commit=1
 innodb_autoinc_lock_mode=2
-innodb_force_primary_key=1
+slow_query_log_file=/dev/stdout
 # wsrep_mode alone allows CREATE TABLE ... ENGINE=MyISAM AS SELECT, which stays on one member.
 enforce_storage_engine=InnoDB
 # Neither setting checks PARTITION ... ENGINE=MyISAM.
@@ -76,6 +77,7 @@ wsrep_sst_auth={admin}:{password}
 [sst]
 sockopt=",bind={address}"
 sst-log-archive=0
+sst-initial-timeout=60
 """
 
 SCHEMA = """
@@ -113,6 +115,7 @@ def write_options(directory, socket, buffer_pool_mib, more):
         directory=directory,
         socket=socket,
         buffer_pool_mib=buffer_pool_mib,
+        lower_case_table_names=int(member.parameter("lower_case_table_names", "0")),
     )
 
     path = socket + ".cnf"
@@ -196,7 +199,7 @@ def create(directory, socket):
         admin_password=member.password(ADMIN),
         owner=OWNER,
         owner_password=member.password(OWNER),
-        owner_grant=f"{accounts.GRANT} TO {OWNER}@localhost",
+        owner_grant=f"{schemas.grant(member.DATABASE)} TO {OWNER}@localhost",
         database=member.quote(member.DATABASE),
     )
     run_tool([MARIADBD, options, "--bootstrap"], schema)

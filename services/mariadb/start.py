@@ -17,13 +17,16 @@ import ballot
 import damage
 import election
 import member
+import schemas
 import server
+import settings
 import volume
 from member import INDEX, Refusal
 
-RESERVED_NAMES = {"mysql", "sys", "information_schema", "performance_schema", "dujiang_member"}
 # How long a server may be outside the primary component before it stops for an election.
 NON_PRIMARY_LIMIT_S = 15
+# How long a joining server waits while no peer runs in its term.
+NO_DONOR_LIMIT_S = 15
 TICK_S = 0.25
 
 stop_requested = False
@@ -53,7 +56,7 @@ def full_volume_reason():
 
 
 def wait_until_able_to_start():
-    while member.DATABASE.lower() in RESERVED_NAMES:
+    while member.DATABASE.lower() in schemas.RESERVED:
         publish(f"MariaDB has a system database named {member.DATABASE}; give the service another name.")
         pause(1)
 
@@ -69,7 +72,10 @@ def elect(data):
         if not isinstance(action, ballot.Wait):
             return action
 
-        publish(action.reason, position.fields())
+        # A member without a position is still starting or joining, and may have what the election lacks.
+        statuses = member.read_cluster()["members"]
+        is_early = any(status and not status.get("position") for index, status in enumerate(statuses) if index != INDEX)
+        publish("The member waits until another member has read its data." if is_early else action.reason, position.fields())
         pause(2 * TICK_S)
 
 
@@ -112,8 +118,9 @@ def supervise(process, history, is_founder):
     term = history.term
     serving = False
     connection = None
-    last_primary = time.monotonic()
+    last_primary = last_donor = time.monotonic()
     next_check = 0
+    applied = {}
 
     while process.poll() is None:
         time.sleep(TICK_S)
@@ -128,6 +135,10 @@ def supervise(process, history, is_founder):
         peers = election.peers(member.read_cluster())
         if ballot.is_superseded(term, peers):
             return "The other members have begun a later term."
+        if serving or is_founder or any(isinstance(peer, ballot.Running) for peer in peers.values()):
+            last_donor = time.monotonic()
+        elif time.monotonic() - last_donor > NO_DONOR_LIMIT_S:
+            return "The members from which this member copies have stopped."
         if damage.exists() and ballot.has_intact_peer(term, peers):
             volume.update_record(damaged=True)
             return "A file is damaged, so the member restarts and copies the data of another member."
@@ -135,6 +146,7 @@ def supervise(process, history, is_founder):
         try:
             connection = connection or member.connect(timeout_s=2)
             galera = member.galera_status(connection)
+            settings.apply(connection, applied)
             if not serving and galera["wsrep_local_state_comment"] == "Synced":
                 if is_founder:
                     begin_term(connection, term)

@@ -16,6 +16,8 @@ from server import DATA
 RECORD_FILE = "/volume/member.json"
 GRASTATE = f"{DATA}/grastate.dat"
 NO_UUID = "00000000-0000-0000-0000-000000000000"
+# The compressed copy of the dump that an import reads twice.
+SPOOL_FILE = "/volume/import.gz"
 OFFLINE_SOCKET = "/tmp/offline.sock"
 
 
@@ -41,6 +43,7 @@ def has_data():
 def clean():
     """Removes what an interrupted script or state snapshot transfer (SST) has left."""
     remove(server.SCRATCH)
+    remove(SPOOL_FILE)
 
     # An SST creates `.sst` before it deletes the old data, and removes `.sst` when the copy is complete.
     if os.path.exists(f"{DATA}/.sst"):

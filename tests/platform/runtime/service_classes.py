@@ -39,8 +39,10 @@ os.environ.update(
 )
 sys.path.insert(0, str(SERVICES / "mariadb"))
 
+import differences
 import loading
 import member
+import schemas
 import server
 import volume
 
@@ -56,6 +58,46 @@ CREATE DEFINER=`root`@`%` PROCEDURE `find`(p_no varchar(20))
 SELECT no FROM accounts WHERE no = p_no ;;
 CREATE DEFINER=`root`@`%` FUNCTION `first`() RETURNS varchar(20) CHARSET utf8mb4 DETERMINISTIC
 RETURN 'a1' ;;
+DELIMITER ;
+"""
+SEVERAL_DUMP = """CREATE DATABASE `ry-cloud`;
+USE `ry-cloud`;
+CREATE TABLE `log` (`text` text);
+INSERT INTO `log` VALUES ('same'),('same');
+CREATE DATABASE `ry_config`;
+USE `ry_config`;
+CREATE TABLE `log` (`id` int PRIMARY KEY);
+INSERT INTO `log` VALUES (1);
+USE `ry-cloud`;
+CREATE VIEW `counts` AS SELECT (SELECT COUNT(*) FROM `log`) a, (SELECT COUNT(*) FROM `ry_config`.`log`) b;
+"""
+# These definitions have the forms that mysqldump 8.4 writes.
+DIFFERENT_DUMP = """CREATE DATABASE /*!32312 IF NOT EXISTS*/ `bank` /*!40100 DEFAULT CHARACTER SET utf8mb4 */ /*!80016 DEFAULT ENCRYPTION='Y' */;
+CREATE TABLE `places` (
+  `id` int NOT NULL,
+  `details` json DEFAULT NULL,
+  `note` int DEFAULT NULL /*!80023 INVISIBLE */,
+  `position` point NOT NULL /*!80003 SRID 4326 */,
+  KEY `k` (`id`) /*!80000 INVISIBLE */,
+  CONSTRAINT `c` CHECK ((`id` > 0)) /*!80016 NOT ENFORCED */
+) /*!50100 TABLESPACE `archive` */ ENGINE=InnoDB;
+"""
+UNSUPPORTED_DUMP = """CREATE TABLE `old` (`id` int) ENGINE=MyISAM DEFAULT CHARSET=gb18030;
+CREATE TABLE `texts` (
+  `name` varchar(20) COLLATE utf8mb4_zh_0900_as_cs,
+  `size` int GENERATED ALWAYS AS (length(`name`)) STORED NOT NULL,
+  KEY `k` (`size`,(lower(`name`))),
+  FULLTEXT KEY `f` (`name`) /*!50100 WITH PARSER `ngram` */
+) ENGINE=InnoDB COMPRESSION='zlib'
+/*!50100 PARTITION BY HASH (`size`) */;
+DELIMITER ;;
+/*!50106 CREATE*/ /*!50117 DEFINER=`root`@`%`*/ /*!50106 EVENT `nightly` ON SCHEDULE EVERY 1 DAY DO DELETE FROM old */ ;;
+CREATE DEFINER=`root`@`%` PROCEDURE `report`()
+BEGIN
+  SELECT any_value(id), details->>'$.a', 1 MEMBER OF (CAST('[1]' AS JSON)) FROM places, LATERAL (SELECT 1) l FOR SHARE;
+  INSERT INTO old VALUES ROW(1);
+  INSERT INTO old VALUES (1) AS new ON DUPLICATE KEY UPDATE id = new.id;
+END ;;
 DELIMITER ;
 """
 NAMES_DUMP = """/*!40101 SET NAMES {charset} */;
@@ -76,6 +118,11 @@ def setUpModule() -> None:
         unittest.addModuleCleanup(subprocess.run, ["umount", "--lazy", directory], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     server.COMMON_OPTIONS += "user=root\n"
+    set_parameters()
+
+
+def set_parameters(**parameters: str) -> None:
+    member.write_json(os.environ["CLUSTER_FILE"], {"accounts": {"web": "password"}, "parameters": parameters})
 
 
 def script(path: str, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess:
@@ -102,7 +149,9 @@ class Import(unittest.TestCase):
         cls.admin = cls.enterClassContext(server.standalone("/volume/import", member.SOCKET))
 
     def load(self, dump: bytes, status: int = 0) -> str:
-        loading.recreate_database(self.admin)
+        for name in schemas.existing(self.admin):
+            member.execute(self.admin, f"DROP DATABASE `{name}`")
+        schemas.create(self.admin, "shop")
         result = script("mariadb/dump_import.py", stdin=dump)
         self.assertEqual(result.returncode, status, result.stderr)
         return (result.stdout + result.stderr).decode()
@@ -167,6 +216,39 @@ class Import(unittest.TestCase):
         for statement in [table, "CREATE FUNCTION f() RETURNS text DETERMINISTIC RETURN '客户';\n"]:
             dump = "SET NAMES utf8mb4;\nSET sql_mode = '';\n" + statement + END
             self.assertIn("Line 3 has binary data", self.load(dump.encode("gbk"), status=1))
+
+    def test_several_schemas_are_imported_and_restored(self) -> None:
+        self.load((SEVERAL_DUMP + END).encode())
+        backup = script("mariadb/backup.py", "backup").stdout
+        self.assertEqual(script("mariadb/backup.py", "verify", stdin=backup).returncode, 0)
+
+        schemas.create(self.admin, "later")
+        self.query("DELETE FROM `ry-cloud`.log")
+        restored = script("mariadb/backup.py", "restore", stdin=backup)
+        self.assertEqual(restored.returncode, 0, restored.stderr)
+        self.assertEqual(schemas.existing(self.admin), ["ry-cloud", "ry_config", "shop"])
+        self.assertEqual(self.query("SELECT * FROM `ry-cloud`.counts"), ((2, 1),))
+
+        # Other schemas need not be empty, and an interrupted import loses only its own.
+        loading.ClosedDatabase("import").empty(["shop"])
+        self.query("CREATE TABLE half (id int)")
+        self.assertEqual(script("mariadb/dump_import.py", stdin=f"CREATE TABLE whole (id int);\n{END}".encode()).returncode, 0)
+        self.assertEqual(self.query("SHOW TABLES") + self.query("SELECT * FROM `ry-cloud`.counts"), (("whole",), (2, 1)))
+        self.assertIn(b"ry-cloud is not empty", script("mariadb/dump_import.py", stdin=(SEVERAL_DUMP + END).encode()).stderr)
+
+    def test_names_every_difference_before_it_loads(self) -> None:
+        refusal = self.load((DIFFERENT_DUMP + UNSUPPORTED_DUMP + END).encode(), status=1)
+        for construct in [*differences.UNSUPPORTED, *differences.DIFFERENT, "old: the engine MyISAM", "report: the function ANY_VALUE"]:
+            self.assertIn(construct, refusal)
+        self.assertEqual(self.query("SHOW TABLES"), ())
+
+        self.addCleanup(set_parameters)
+        set_parameters(accept_differences="true")
+        self.assertIn("Accepted differences", self.load((DIFFERENT_DUMP + END).encode()))
+
+        harmless = "CREATE TABLE `lateral` (`json` int COMMENT 'a->b, FOR SHARE', KEY `k` (`json`), CHECK ((`json` > 0)));\n"
+        set_parameters()
+        self.load((harmless + END).encode())
 
     def test_limits_the_size_of_a_statement(self) -> None:
         start = b"CREATE TABLE t (id int PRIMARY KEY, v longblob);\nINSERT INTO t VALUES (1,'"

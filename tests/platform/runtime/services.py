@@ -23,7 +23,7 @@ import cluster
 import pymysql
 from applications import WORKSPACE
 from clients import Client
-from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_INVALID, EXIT_REJECTED, FAR, HOME, NEAR, dujiang, frozen_all, processes_of, run, unique, wait_for
 from deployments import ROOT, member, replace, report
 from existing import REQUEST_ERRORS
 from stateful import approver
@@ -337,6 +337,28 @@ def load(service: Service) -> None:
         assert wait_for("all data", service.read) == {"王錦", "李冰的订单"}
 
 
+def mysql(service: Service) -> None:
+    """A further schema, the parameters, and a table without a primary key reach all members."""
+    member().run("service", "update", service.name, "--set", "schemas=ry-config", "--set", "sql_mode=ANSI_QUOTES", "--set", "slow_query_s=0.2")
+    assert "cannot change" in member().run("service", "update", service.name, "--set", "lower_case_table_names=1", status=EXIT_INVALID)
+
+    statements = (
+        'CREATE TABLE "log" (n int, text text); INSERT INTO log SELECT seq % 3, 1 FROM seq_1_to_300; '
+        "UPDATE log SET text = 2 WHERE n = 1 LIMIT 7; DELETE FROM log WHERE n = 2 LIMIT 50; SELECT SLEEP(0.3) AS slow_marker"
+    )
+    client = 'MYSQL_PWD=$MYSQL_PASSWORD mariadb -u "$MYSQL_USER" ry-config -e "$0"'
+    wait_for("the parameters", lambda: member().run("app", "exec", "orders", "--", "sh", "-c", client, statements))
+    wait_for("the slow log", lambda: "slow_marker" in dujiang("app", "logs", service.name, "-n", "200"))
+
+    def contents(server):
+        socket = f"{server}/root/tmp/mariadb.sock"
+        with pymysql.connect(unix_socket=socket, read_default_file=f"{socket}.cnf") as connection, connection.cursor() as cursor:
+            cursor.execute("SELECT @@sql_mode, COUNT(*), SUM(text) FROM `ry-config`.log")
+            return cursor.fetchone()
+
+    wait_for("equal members", lambda: [contents(server) for server in service.servers()], lambda found: found == [("ANSI_QUOTES", 250, 257)] * 3)
+
+
 def purge(service: Service) -> None:
     """A new service gets the data of a purged service, including a write after the last backup."""
     service.acknowledged.append(service.write(HOME))
@@ -363,7 +385,7 @@ def full(service):
 
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, load, region, restore, purge, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, load, mysql, region, restore, purge, full]}
 
 
 def main():

@@ -68,6 +68,12 @@ pub struct ServiceParameter {
     pub default: String,
     /// What the parameter means.
     pub description: String,
+    /// The allowed values. Without them, the class's scripts must check the value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<String>,
+    /// Whether only a new service can choose the value, because the stored data depends on it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fixed: bool,
 }
 
 /// What a service with three members loses in a failure. Status and approvers read these statements.

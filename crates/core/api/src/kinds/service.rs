@@ -211,6 +211,32 @@ fn validate_against_class(
         }
     }
 
+    validate_parameters(spec, old, class, errors);
+}
+
+fn validate_parameters(
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+    class: &ServiceClassSpec,
+    errors: &mut FieldErrors,
+) {
+    for (name, parameter) in &class.parameters {
+        let field = format!("spec.parameters.{name}");
+        let value = spec.parameters.get(name).unwrap_or(&parameter.default);
+        let stored = old.map(|old| old.parameters.get(name).unwrap_or(&parameter.default));
+
+        errors.require(
+            parameter.choices.is_empty() || parameter.choices.contains(value),
+            &field,
+            format!("must be one of {}", join(&parameter.choices)),
+        );
+        errors.require(
+            !parameter.fixed || stored.is_none_or(|stored| stored == value),
+            &field,
+            "cannot change, because the stored data depends on it; create another service, and restore or import the data there",
+        );
+    }
+
     let known = || class.parameters.keys().map(String::as_str);
     for name in spec.parameters.keys() {
         errors.require(

@@ -17,9 +17,11 @@ use crate::program::launcher;
 /// The most output that is read from a script whose output is not streamed, in bytes.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// The number of bytes at the end of a script's standard error that are kept.
-const ERRORS_BYTES_MAX: usize = 4 << 10;
+const ERRORS_BYTES_MAX: usize = 16 << 10;
 /// The longest message of a script that reaches the control plane, in characters.
 pub(super) const MESSAGE_CHARS_MAX: usize = 400;
+/// The same for a script that an operation runs, whose message may list all faults of a dump.
+pub(super) const REPORT_CHARS_MAX: usize = 4_000;
 
 /// Starts commands with the sandbox and the variables of the member's server.
 pub(crate) struct Scripts {
@@ -75,14 +77,15 @@ impl Scripts {
         let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let errors = child.stderr.take();
 
-        let (text, ()) = tokio::try_join!(read_output(output), finish(&mut child, errors))?;
+        let finished = finish(&mut child, errors, MESSAGE_CHARS_MAX);
+        let (text, ()) = tokio::try_join!(read_output(output), finished)?;
         Ok(text)
     }
 
     async fn run_in_container(&self, script: &[String]) -> io::Result<String> {
         let outcome = launcher::run_script(script, &self.variables).await?;
 
-        check(ExitStatus::from_raw(outcome.wait_status), &outcome.errors)?;
+        check(ExitStatus::from_raw(outcome.wait_status), &outcome.errors, MESSAGE_CHARS_MAX)?;
         Ok(outcome.output)
     }
 }
@@ -97,8 +100,8 @@ async fn read_output(output: impl AsyncRead + Unpin) -> io::Result<String> {
 }
 
 /// Waits until a script and all its processes have ended. If the script has failed, the error is its last line on
-/// standard error.
-pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>) -> io::Result<()> {
+/// standard error, with at most `chars_max` characters.
+pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>, chars_max: usize) -> io::Result<()> {
     let mut errors = errors.ok_or(io::ErrorKind::BrokenPipe)?;
     let mut tail = Vec::new();
     let mut buffer = vec![0; ERRORS_BYTES_MAX];
@@ -107,17 +110,17 @@ pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>) -> io
         tail.drain(..tail.len().saturating_sub(ERRORS_BYTES_MAX));
     }
 
-    check(child.wait().await?, &String::from_utf8_lossy(&tail))
+    check(child.wait().await?, &String::from_utf8_lossy(&tail), chars_max)
 }
 
 /// Fails with the last line of `errors` unless a script has succeeded.
-fn check(status: ExitStatus, errors: &str) -> io::Result<()> {
+fn check(status: ExitStatus, errors: &str, chars_max: usize) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
 
     Err(io::Error::other(match errors.trim().lines().last() {
-        Some(line) => printable(line, MESSAGE_CHARS_MAX),
+        Some(line) => printable(line, chars_max),
         None => format!("the script has ended with {status}"),
     }))
 }

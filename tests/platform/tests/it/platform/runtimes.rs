@@ -252,7 +252,7 @@ fn scripts_of_the_service_classes_work_on_their_engines() {
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_is_maintained_and_restored() {
     let cluster =
-        run_service_phases("mariadb", &["load", "redeploy", "restore", "purge", "full"]).await;
+        run_service_phases("mariadb", &["load", "mysql", "redeploy", "restore", "purge", "full"]).await;
 
     let scope: Scope = "suite/runtime/dev".parse().unwrap();
     let hosts = Suite {
