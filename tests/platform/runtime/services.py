@@ -5,12 +5,14 @@ a running platform, and the variables that suite.py describes. After `deploy`, a
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import itertools
 import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -142,6 +144,13 @@ class MariaDB(Service):
     def is_server(self, arguments):
         return arguments[0].endswith("mariadbd")
 
+    def query(self, server: Path, statement: str, text: str = "") -> list[tuple]:
+        """The rows that contain `text`, of a statement that the administrator runs on one server."""
+        socket = f"{server}/root/tmp/mariadb.sock"
+        with pymysql.connect(unix_socket=socket, read_default_file=f"{socket}.cnf") as connection, connection.cursor() as cursor:
+            cursor.execute(statement)
+            return [row for row in cursor if text in str(row)]
+
     @contextlib.contextmanager
     def lagging(self, data_centers: list[str]) -> Iterator[None]:
         with contextlib.ExitStack() as connections:
@@ -230,6 +239,26 @@ def loss(service):
         avoid(service, dc)
         with cluster.powered_off(dc):
             survive(service)
+
+
+def overload(service: Service) -> None:
+    """Thirty busy loops for two minutes evict no member, and cut no session."""
+    servers = set(service.servers())
+    held = 'MYSQL_PWD=$MYSQL_PASSWORD mariadb -u "$MYSQL_USER" --skip-reconnect -e "SELECT SLEEP(130) AS held"'
+    with service.in_use(), contextlib.ExitStack() as stack:
+        pool = stack.enter_context(concurrent.futures.ThreadPoolExecutor(1))
+        session = pool.submit(member().run, "app", "exec", "orders", "--", "sh", "-c", held)
+        wait_for("the session", lambda: any(service.query(server, "SHOW PROCESSLIST", "SLEEP(130)") for server in servers))
+        views = [service.query(server, "SHOW STATUS LIKE 'wsrep_cluster_conf_id'") for server in servers]
+
+        for _ in range(30):
+            loop = subprocess.Popen(["timeout", "120", "sh", "-c", "while :; do :; done"])
+            stack.callback(loop.wait)
+            stack.callback(loop.terminate)
+        assert "held" in session.result()
+
+        assert set(service.servers()) == servers
+        assert [service.query(server, "SHOW STATUS LIKE 'wsrep_cluster_conf_id'") for server in servers] == views
 
 
 def outage(service):
@@ -350,13 +379,10 @@ def mysql(service: Service) -> None:
     wait_for("the parameters", lambda: member().run("app", "exec", "orders", "--", "sh", "-c", client, statements))
     wait_for("the slow log", lambda: "slow_marker" in dujiang("app", "logs", service.name, "-n", "200"))
 
-    def contents(server):
-        socket = f"{server}/root/tmp/mariadb.sock"
-        with pymysql.connect(unix_socket=socket, read_default_file=f"{socket}.cnf") as connection, connection.cursor() as cursor:
-            cursor.execute("SELECT @@sql_mode, COUNT(*), SUM(text) FROM `ry-config`.log")
-            return cursor.fetchone()
+    def contents():
+        return [service.query(server, "SELECT @@sql_mode, COUNT(*), SUM(text) FROM `ry-config`.log") for server in service.servers()]
 
-    wait_for("equal members", lambda: [contents(server) for server in service.servers()], lambda found: found == [("ANSI_QUOTES", 250, 257)] * 3)
+    wait_for("equal members", contents, lambda found: found == [[("ANSI_QUOTES", 250, 257)]] * 3)
 
 
 def purge(service: Service) -> None:
@@ -385,7 +411,7 @@ def full(service):
 
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, outage, damage, load, mysql, region, restore, purge, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, overload, outage, damage, load, mysql, region, restore, purge, full]}
 
 
 def main():

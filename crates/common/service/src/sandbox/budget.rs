@@ -19,6 +19,9 @@ pub struct Budget {
     /// Whether the application belongs to a tenant, and so is subject to the limits that all tenants share. False in
     /// the built-in environment, whose applications have priority, and only the limits that they declare.
     pub is_tenant: bool,
+    /// Whether the application runs a service of the catalog, which has precedence over the programs of tenants.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_service: bool,
 }
 
 impl Budget {
@@ -28,6 +31,7 @@ impl Budget {
         Self {
             name: format!("{application}@{host}"),
             is_tenant: !scope.is_built_in(),
+            is_service: false,
         }
     }
 
@@ -36,7 +40,14 @@ impl Budget {
         Self {
             name: "builds".to_owned(),
             is_tenant: true,
+            is_service: false,
         }
+    }
+
+    /// Returns this budget with the precedence of a service, if `is_service` is true.
+    #[must_use]
+    pub fn for_service(self, is_service: bool) -> Self {
+        Self { is_service, ..self }
     }
 
     /// Encodes this budget as the name and value of an environment variable. An agent sets it for a process that it

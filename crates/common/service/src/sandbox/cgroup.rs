@@ -8,6 +8,7 @@
 //! dujiang-tenants/            the default weight, and a part of the host's memory and process IDs
 //!   APPLICATION@HOST/         a weight in proportion to `cpu_millis`, and a part of the process IDs
 //!     dujiang-sandbox-*
+//! dujiang-services/           the same for the tenants' services, with eight times the weight
 //! ```
 //!
 //! A weight divides a busy CPU, and also a busy disk whose scheduler follows weights.
@@ -39,6 +40,7 @@ const ROOT: &str = "/sys/fs/cgroup";
 const PREFIX: &str = "dujiang-sandbox-";
 const CORE_PREFIX: &str = "dujiang-core-";
 const TENANTS: &str = "dujiang-tenants";
+const SERVICES: &str = "dujiang-services";
 const PROCESSES: &str = "cgroup.procs";
 /// The maximum number of processes and threads in one sandbox.
 pub(super) const TASKS_MAX: u32 = 4_096;
@@ -54,6 +56,8 @@ const DEFAULT_WEIGHT: u64 = 100;
 /// The kernel's default CPU weight in cgroup version 1 (`cpu.shares`).
 const DEFAULT_SHARES: u64 = 1_024;
 const CORE_APPLICATION_WEIGHT: u64 = 4 * DEFAULT_WEIGHT;
+/// The CPU weight of all services together. A member that misses its peers' heartbeats is evicted from its cluster.
+const SERVICES_WEIGHT: u64 = 8 * DEFAULT_WEIGHT;
 /// The CPU weight of a leaf for which requests are waiting, relative to the other leaves of its application.
 const URGENT_WEIGHT: u64 = 8 * DEFAULT_WEIGHT;
 /// The files with a cgroup's disk weight, each with the kernel's default and range: those of the cost model, of BFQ in both
@@ -87,7 +91,7 @@ enum Hierarchies {
 }
 
 /// Which cgroup a limit is set on, as the number of steps up from a sandbox's own cgroup: that cgroup, its
-/// application's, or the cgroup of all tenants.
+/// application's, or the cgroup of all tenants or of all their services.
 #[derive(Debug, Clone, Copy)]
 enum Level {
     Leaf = 0,
@@ -116,7 +120,9 @@ impl Cgroup {
         let delegated = env::var(ENV_PARENT).ok();
         let delegated = delegated.as_deref();
         let group = match budget {
-            Some(budget) if budget.is_tenant => Path::new(TENANTS).join(&budget.name),
+            Some(budget) if budget.is_tenant => {
+                Path::new(if budget.is_service { SERVICES } else { TENANTS }).join(&budget.name)
+            }
             Some(budget) => format!("{CORE_PREFIX}{}", budget.name).into(),
             None => PathBuf::new(),
         };
@@ -134,7 +140,7 @@ impl Cgroup {
 
         // After the leaf, which keeps another process from removing the budget's directories as unused.
         match budget {
-            Some(budget) if budget.is_tenant => cgroup.limit_tenant(limits)?,
+            Some(budget) if budget.is_tenant => cgroup.limit_tenant(limits, budget)?,
             Some(_) => cgroup.set_weight(Level::Application, CORE_APPLICATION_WEIGHT)?,
             None => {}
         }
@@ -217,7 +223,11 @@ impl Cgroup {
     /// Limits the memory and process count of all tenants together, and the process count and CPU weight of this
     /// cgroup's application. These limits leave a reserve to the platform, the built-in environment and the other
     /// tenants.
-    fn limit_tenant(&self, limits: Limits) -> io::Result<()> {
+    fn limit_tenant(&self, limits: Limits, budget: &Budget) -> io::Result<()> {
+        if budget.is_service {
+            self.set_weight(Level::Tenants, SERVICES_WEIGHT)?;
+        }
+
         let tasks = host_tasks_max()?;
         self.limit_tasks(Level::Tenants, tasks / 2)?;
         self.limit_tasks(Level::Application, tasks / 4)?;
@@ -533,10 +543,10 @@ fn remove_abandoned(parent: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent)?.flatten() {
         let path = entry.path();
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_budget =
-            name.starts_with(CORE_PREFIX) || (parent.ends_with(TENANTS) && path.is_dir());
+        let is_group = |dir: &Path| dir.ends_with(TENANTS) || dir.ends_with(SERVICES);
+        let is_budget = name.starts_with(CORE_PREFIX) || (is_group(parent) && path.is_dir());
 
-        if is_budget || name == TENANTS {
+        if is_budget || is_group(&path) {
             // Another process may remove the directory first. The kernel refuses to remove one that is in use.
             let _ = remove_abandoned(&path);
             let _ = fs::remove_dir(&path);

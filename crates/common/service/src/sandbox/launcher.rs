@@ -139,6 +139,8 @@ pub struct Sandbox {
     network: Network,
     egress: Option<Arc<Egress>>,
     cgroup: Option<Arc<Cgroup>>,
+    /// The cgroup of a service's checks, which must answer while the server uses up its CPU limit.
+    checks: Option<Cgroup>,
     disk: Option<DiskLimit>,
     io: Option<IoEnforcement>,
     eviction: Arc<OnceLock<Eviction>>,
@@ -272,7 +274,17 @@ impl Sandbox {
             _ => None,
         };
 
+        let check_limits = Limits {
+            memory_mib: spec.limits.memory_mib,
+            ..Limits::default()
+        };
+        let service = spec.budget.as_ref().filter(|budget| budget.is_service);
+        let checks = (cgroup.is_some() && service.is_some())
+            .then(|| Cgroup::create(check_limits, service))
+            .transpose()?;
+
         let sandbox = Self {
+            checks,
             spec,
             support,
             mounts,
@@ -438,8 +450,24 @@ impl Sandbox {
         program: impl AsRef<OsStr>,
         variables: &BTreeMap<String, String>,
     ) -> Command {
+        self.command_in(self.cgroup.as_deref(), program.as_ref(), variables)
+    }
+
+    /// Like [`Self::command`], for a short script that observes the program. In a service, the script is outside the
+    /// program's limits, because the script comes from an administrator.
+    pub fn check_command(&self, program: &str, variables: &BTreeMap<String, String>) -> Command {
+        let cgroup = self.checks.as_ref().or(self.cgroup.as_deref());
+        self.command_in(cgroup, program.as_ref(), variables)
+    }
+
+    fn command_in(
+        &self,
+        cgroup: Option<&Cgroup>,
+        program: &OsStr,
+        variables: &BTreeMap<String, String>,
+    ) -> Command {
         let is_root = geteuid().is_root();
-        let mut command = self.privileged_command(Path::new("/usr/bin/setpriv"));
+        let mut command = self.privileged_command_in(cgroup, Path::new("/usr/bin/setpriv"));
         if is_root {
             let uid = self.spec.uid;
             command.args([format!("--reuid={uid}"), format!("--regid={uid}")]);
@@ -496,6 +524,10 @@ impl Sandbox {
 
     /// Like [`Self::command`], for a program of the platform that becomes the sandbox's user by itself. It has no environment.
     pub fn privileged_command(&self, program: &Path) -> Command {
+        self.privileged_command_in(self.cgroup.as_deref(), program)
+    }
+
+    fn privileged_command_in(&self, cgroup: Option<&Cgroup>, program: &Path) -> Command {
         let mut command = Command::new("/usr/bin/setpriv");
         command.env_clear().current_dir(&self.spec.workdir);
         command.args(["--pdeathsig=KILL", "--no-new-privs", "--"]);
@@ -507,7 +539,7 @@ impl Sandbox {
         command.args(["/bin/bash", "--norc", "-ec", PREPARE, "sandbox"]);
         command.arg(filter.unwrap_or_default());
         command
-            .args(self.cgroup.iter().flat_map(|cgroup| cgroup.process_files()))
+            .args(cgroup.into_iter().flat_map(Cgroup::process_files))
             .arg("--");
 
         let mut namespaces = Vec::new();

@@ -622,6 +622,7 @@ fn budget(view: &HostView<'_>, workload: &Workload) -> Budget {
         workload.application.scope(),
         &view.options.host,
     )
+    .for_service(workload.application.spec.service_generation.is_some())
 }
 
 /// Describes the process that runs one application instance or one-off command in a sandbox. That process is the

@@ -25,6 +25,13 @@ const POSITION_CHARS_MAX: usize = 200;
 pub(super) async fn monitor(member: &Member) -> io::Error {
     let mut responded_at = Instant::now();
     let mut has_responded = false;
+    // No other member can replace the only member, so its status may stay in force until the member restarts.
+    let validity = if member.view().routes.members.len() == 1 {
+        SILENCE_MAX + TIMEOUT
+    } else {
+        VALIDITY
+    };
+
     loop {
         let started = Instant::now();
         let output = member
@@ -44,7 +51,7 @@ pub(super) async fn monitor(member: &Member) -> io::Error {
                 *lock(&member.silence) = None;
                 member
                     .state
-                    .send_modify(|state| state.health = Some((health, started + VALIDITY)));
+                    .send_modify(|state| state.health = Some((health, started + validity)));
             }
             Err(error) => {
                 let reason = format!("the server does not respond: {error}");

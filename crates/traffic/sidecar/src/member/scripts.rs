@@ -37,6 +37,16 @@ impl Scripts {
 
     /// Starts a script whose three standard streams are pipes. Dropping the child kills all processes of the script.
     pub(super) fn spawn(&self, script: &[String]) -> io::Result<Child> {
+        self.spawn_with(script, |sandbox, program, variables| {
+            sandbox.command(program, variables)
+        })
+    }
+
+    fn spawn_with(
+        &self,
+        script: &[String],
+        command: fn(&Sandbox, &str, &Variables) -> std::process::Command,
+    ) -> io::Result<Child> {
         let (program, args) = script
             .split_first()
             .ok_or_else(|| io::Error::other("the service has no such script"))?;
@@ -45,7 +55,7 @@ impl Scripts {
             .as_ref()
             .ok_or_else(|| io::Error::other("a Pod cannot run a script with input"))?;
 
-        Command::from(sandbox.command(program, &self.variables))
+        Command::from(command(sandbox, program, &self.variables))
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -72,7 +82,7 @@ impl Scripts {
     }
 
     async fn run_in_sandbox(&self, script: &[String]) -> io::Result<String> {
-        let mut child = self.spawn(script)?;
+        let mut child = self.spawn_with(script, Sandbox::check_command)?;
         drop(child.stdin.take());
         let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let errors = child.stderr.take();

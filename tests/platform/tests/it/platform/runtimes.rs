@@ -266,7 +266,7 @@ async fn mariadb_is_maintained_and_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_survives_faults() {
-    run_service_phases("mariadb", &["freeze", "partition", "stall", "loss"]).await;
+    run_service_phases("mariadb", &["freeze", "partition", "stall", "loss", "overload"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
