@@ -1,6 +1,7 @@
-"""A web application with stock drivers, which knows MariaDB and Kafka only through environment variables.
+"""A web application with stock drivers, which knows MariaDB, Kafka and Redis only through environment variables.
 
-POST /rows stores its body in MariaDB, and POST /messages sends its body to Kafka. GET returns what each engine has.
+POST /rows stores its body in MariaDB, POST /messages sends its body to Kafka, and POST /keys adds its body to a set in Redis.
+GET returns what each engine has.
 """
 
 import functools
@@ -12,6 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import confluent_kafka
 import pymysql
+import redis
 
 TOPIC = "orders"
 TIMEOUT_S = 10
@@ -99,19 +101,32 @@ def messages():
         consumer.close()
 
 
+@functools.cache
+def shared_redis() -> redis.Redis:
+    return redis.Redis.from_url(os.environ["REDIS_URL"], socket_timeout=TIMEOUT_S, decode_responses=True)
+
+
+def add_key(name: str) -> None:
+    shared_redis().sadd("orders", name)
+
+
+def keys() -> list[str]:
+    return sorted(shared_redis().smembers("orders"))
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.respond({"/rows": rows, "/messages": messages, "/health": lambda: "ok"}.get(self.path))
+        self.respond({"/rows": rows, "/messages": messages, "/keys": keys, "/health": lambda: "ok"}.get(self.path))
 
     def do_POST(self):
         name = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
-        add = {"/rows": add_row, "/messages": add_message}.get(self.path)
+        add = {"/rows": add_row, "/messages": add_message, "/keys": add_key}.get(self.path)
         self.respond(add and (lambda: add(name) or "stored"))
 
     def respond(self, action):
         try:
             status, result = (200, action()) if action else (404, "not found")
-        except (pymysql.MySQLError, confluent_kafka.KafkaException, TimeoutError) as error:
+        except (pymysql.MySQLError, confluent_kafka.KafkaException, redis.RedisError, TimeoutError) as error:
             status, result = 500, str(error)
 
         body = json.dumps(result).encode() + b"\n"

@@ -1,7 +1,7 @@
 kind: ServiceClass
 metadata: { name: redis }
 spec:
-  description: One Redis server that several applications share, for example for sign-in tokens. It has no replicas
+  description: A Redis server that several applications share, for example for sign-in tokens. It has a replica in each data center
   versions: ["7"]
   memory_mib: 128
   start_timeout_s: 120
@@ -11,26 +11,21 @@ spec:
   parameters:
     eviction:
       default: none
-      description: What a full server does. With "none" it refuses writes, and with "lru" it evicts the least recently used keys
+      choices: [none, lru, volatile-lru]
+      description: What a full server does. With "none" it refuses writes. With "lru" it evicts the least recently used keys, and with "volatile-lru" only those that expire
     keyspace_events:
       default: generic
-      description: The keyspace notifications. "generic" has expirations, evictions and commands such as DEL. The others are "all" and "none"
-  single_member: true
+      choices: [generic, all, none]
+      description: The keyspace notifications. "generic" has expirations, evictions and commands such as DEL
   loss:
-    data_center: All writes since the last backup, if the member's data center is lost. The service is unavailable while that data center is down.
-    region: All writes since the last backup, if the member is in that region.
+    data_center: Nothing that was acknowledged.
+    region: Nothing that was acknowledged.
   members:
-    volume_mib: 512
-    single_writer: false
-    can_recover: false
+    volume_mib: 32
     ports:
-      client: { port: 6379 }
+      client: { port: 6379, serves_cache: true }
     scripts:
       status: [python3, -IS, member.py, status]
-      configure: [python3, -IS, member.py, configure]
-      backup: [python3, -IS, member.py, backup]
-      verify: [python3, -IS, member.py, verify]
-      restore: [python3, -IS, member.py, restore]
     bindings:
       REDIS_HOST: $(HOST)
       REDIS_PORT: "6379"

@@ -491,33 +491,37 @@ class Kafka(unittest.TestCase):
 
 
 class Redis(unittest.TestCase):
-    def set_parameters(self, **parameters: str) -> None:
-        member.write_json(os.environ["CLUSTER_FILE"], {"accounts": {"web": "password"}, "parameters": parameters})
+    def serve(self, *options: str) -> subprocess.Popen:
+        process = subprocess.Popen(["redis-server", "--save", "", "--requirepass", "secret", *options], stdout=subprocess.DEVNULL)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        wait_for(lambda: "confirm" not in self.status()["reason"])
+        return process
 
-    def is_ready(self) -> bool:
-        return json.loads(script("redis/member.py", "status").stdout or "{}").get("ready", False)
+    def status(self) -> dict:
+        return json.loads(script("redis/member.py", "status").stdout)
 
-    def test_full_server_keeps_its_keys_and_stays_open(self) -> None:
-        self.set_parameters()
+    def test_keys_of_the_members_own_server_move_into_the_cache(self) -> None:
+        own = self.serve("--dir", "/volume", "--appendonly", "yes", "--appendfsync", "always")
+        with redis.Redis(password="secret", db=3) as client:
+            client.mset({f"key-{number}": number for number in range(1000)})
+            client.hset(b"\xff\r\n", "user", "王芳")
+            client.expireat(b"\xff\r\n", 4_000_000_000)
+        own.kill()
+        own.wait()
+
+        # A plain server stands for the sidecar's relay.
+        self.serve("--dir", "/tmp")
+        self.assertFalse(self.status()["ready"])
         process = subprocess.Popen([sys.executable, SERVICES / "redis/member.py", "start"], stdout=subprocess.DEVNULL)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
-        wait_for(self.is_ready)
-        client = self.enterContext(redis.Redis(password="password", decode_responses=True))
-        self.assertLessEqual(set("Egx"), set(client.config_get("notify-keyspace-events")["notify-keyspace-events"]))
+        wait_for(lambda: self.status()["ready"])
 
-        with self.assertRaisesRegex(redis.ResponseError, "maxmemory"):
-            for key in range(1000):
-                client.set(key, "x" * 10_000)
-        self.assertEqual(client.dbsize(), key)
-        self.assertTrue(self.is_ready())
-
-        self.set_parameters(eviction="random")
-        self.assertIn(b"write one of none, lru", script("redis/member.py", "configure").stderr)
-        self.set_parameters(eviction="lru", keyspace_events="none")
-        self.assertEqual(script("redis/member.py", "configure").returncode, 0)
-        self.assertTrue(client.set("more", "x" * 10_000))
-        self.assertEqual(client.config_get("notify-keyspace-events"), {"notify-keyspace-events": ""})
+        with redis.Redis(password="secret", db=3) as client:
+            self.assertEqual((client.dbsize(), client.get("key-999")), (1001, b"999"))
+            self.assertEqual(client.hget(b"\xff\r\n", "user").decode(), "王芳")
+            self.assertEqual(client.execute_command("EXPIRETIME", b"\xff\r\n"), 4_000_000_000)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Takes MariaDB and Kafka from the service catalog through updates, faults, a restore and the loss of a region.
+"""Takes MariaDB, Kafka and Redis from the service catalog through updates, faults, a restore and the loss of a region.
 
 examples/orders writes to the services with stock drivers, and every acknowledged write must be readable afterwards. The script needs root,
 a running platform, and the variables that suite.py describes. After `deploy`, any phase can run by itself.
@@ -172,6 +172,18 @@ class Kafka(Service):
         return "dujiang.Member" in arguments
 
 
+class Redis(Service):
+    engine, name, path, settings = "redis", "sessions", "/keys", []
+
+    def is_server(self, arguments):
+        return arguments[0].endswith("python3") and arguments[2:4] == ["member.py", "start"]
+
+    def victim(self):
+        """The data center of the cache's primary."""
+        cache = cluster.get("cache", self.name)["status"]
+        return cache["members"][cache["primary"]]["dc"]
+
+
 def avoid(service, *data_centers):
     service.gateways = [dc for dc in DATA_CENTERS if dc not in data_centers]
 
@@ -321,6 +333,24 @@ def region(service):
         pass
 
 
+def continuing_region(service: Service) -> None:
+    """Redis needs no operator after the loss of two data centers."""
+    with service.in_use():
+        avoid(service, HOME, NEAR)
+        with cluster.powered_off(HOME, NEAR):
+            survive(service)
+            service.verify()
+
+
+def parameters(service: Service) -> None:
+    """The engine's own client sees a change of the parameters."""
+    assert "volatile-lru" in member().run("service", "update", service.name, "--set", "eviction=random", status=EXIT_INVALID)
+    member().run("service", "update", service.name, "--set", "eviction=volatile-lru", "--set", "keyspace_events=all")
+
+    client = 'redis-cli --no-auth-warning -u "$REDIS_URL" config get maxmemory-policy notify-keyspace-events'
+    wait_for("the parameters", lambda: member().run("app", "exec", "orders", "--", "sh", "-c", client).split(), lambda found: {"volatile-lru", "AKE"} <= set(found))
+
+
 def restore(service):
     """A damaged backup changes nothing. An intact backup has the earlier rows, and not the later row. A second restore undoes the first."""
     service.acknowledged.append(service.write(HOME))
@@ -410,8 +440,9 @@ def full(service):
         member().run("service", "update", service.name, "--volume-mib", str(size + 512))
 
 
-SERVICES = {service.engine: service for service in [MariaDB, Kafka]}
-PHASES = {phase.__name__: phase for phase in [redeploy, move, freeze, partition, stall, loss, overload, outage, damage, load, mysql, region, restore, purge, full]}
+SERVICES = {service.engine: service for service in [MariaDB, Kafka, Redis]}
+FAULTS = [freeze, partition, stall, loss, overload, outage, damage, region, continuing_region]
+PHASES = {phase.__name__: phase for phase in [redeploy, move, *FAULTS, load, mysql, parameters, restore, purge, full]}
 
 
 def main():

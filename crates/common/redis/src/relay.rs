@@ -40,8 +40,8 @@ type Attempt = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
 pub struct Relay {
     /// The application's TLS identity, which the relay presents when it connects to the cache's primary.
     pub identity: Identity,
-    /// The application's key on this host. Clients authenticate with the key's token.
-    pub key: ApplicationKey,
+    /// Whether a client may authenticate with this password.
+    pub is_password: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// Returns the active version of the application's platform-wide key, with which the relay logs in to the server.
     /// The key is read for each login, because a client's connection can outlast a key version.
     pub cache_key: Arc<dyn Fn() -> Option<ApplicationKey> + Send + Sync>,
@@ -194,7 +194,7 @@ impl Relay {
             session.shrink();
             session_charge.set(session.size())?;
 
-            match session.reply_locally(&self.key) {
+            match session.reply_locally(&*self.is_password) {
                 Flow::Continue => self.forward(&mut upstream, session).await,
                 Flow::Close => return Ok(()),
                 Flow::LeaveServer => {

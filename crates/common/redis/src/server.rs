@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::application::features::KeyspaceEvents;
+use dujiang_api::application::features::{CacheEviction, KeyspaceEvents};
 use dujiang_api::storage::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
 use dujiang_pki::{ApplicationKey, Identity};
 use dujiang_types::{Epoch, HostId};
@@ -53,6 +53,8 @@ pub struct Directive<'a> {
     pub memory_mib: u32,
     /// The keyspace notifications that the server publishes.
     pub keyspace_events: KeyspaceEvents,
+    /// What the server does when it is full.
+    pub eviction: CacheEviction,
     /// The current time on a monotonic clock, in milliseconds.
     pub now_ms: u64,
     /// When the agent sent the last report that the control plane's leader accepted, on the clock of `now_ms`.
@@ -288,8 +290,9 @@ impl Process {
         } else {
             0
         };
+        let policy = directive.eviction.policy();
         let settings = Command::line(&format!(
-            "CONFIG SET maxmemory {memory_mib}mb min-replicas-to-write {min_replicas} tls-cert-file ../{IDENTITY_FILE} notify-keyspace-events"
+            "CONFIG SET maxmemory {memory_mib}mb maxmemory-policy {policy} min-replicas-to-write {min_replicas} tls-cert-file ../{IDENTITY_FILE} notify-keyspace-events"
         ));
         self.connection
             .call(settings.with(directive.keyspace_events.flags().as_bytes()))

@@ -12,7 +12,6 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use dujiang_pki::ApplicationKey;
 use dujiang_types::Epoch;
 
 use crate::command::Command;
@@ -168,7 +167,7 @@ impl Session {
     /// Answers, without the cache server, the commands `AUTH`, `QUIT` and `RESET`, and any command of a client that has
     /// not authenticated. Returns what the relay must do with its connections next. Call it before
     /// [`Self::take_commands`].
-    pub(crate) fn reply_locally(&mut self, key: &ApplicationKey) -> Flow {
+    pub(crate) fn reply_locally(&mut self, is_password: &dyn Fn(&str) -> bool) -> Flow {
         while self.in_flight.is_empty()
             && !self.output.is_holding()
             && let Some(Request { command, size, .. }) = self.unsent.front_mut()
@@ -177,7 +176,7 @@ impl Session {
                 take_credentials(command).map(|credentials| match credentials.as_slice() {
                     // For a URL without a user, such as `REDIS_URL`, redis-cli sends an empty name.
                     [user, _] if !user.is_empty() && user != b"default" => false,
-                    [password] | [_, password] => key.is_token(&String::from_utf8_lossy(password)),
+                    [password] | [_, password] => is_password(&String::from_utf8_lossy(password)),
                     _ => false,
                 });
             self.is_authenticated |= is_valid == Some(true);

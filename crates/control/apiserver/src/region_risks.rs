@@ -129,8 +129,13 @@ impl Loss<'_> {
         } else {
             RegionCost::UntilReturn
         };
-        self.ends_majority(members.iter().map(|member| &member.dc))
-            .then_some(cost)
+        // A durable cache needs no majority, because the control plane elects its primary.
+        let stops = if application.spec.shares_cache() {
+            !has_survivor
+        } else {
+            self.ends_majority(members.iter().map(|member| &member.dc))
+        };
+        stops.then_some(cost)
     }
 
     /// Whether a group with one member in each of these data centers would lose its majority.

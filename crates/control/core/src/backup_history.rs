@@ -67,7 +67,7 @@ fn active<'a>(cache: &'a ResourceCache, id: &str) -> Option<&'a ApplicationSpec>
     application.is_active().then_some(&application.spec)
 }
 
-/// The running services whose class has a backup script.
+/// The running services whose class has backups.
 pub fn services(cache: &ResourceCache) -> impl Iterator<Item = (&Service, BackupHistory<'_>)> {
     cache.list::<ServiceSpec>().filter_map(|service| {
         let members = active(cache, service.id())?.members.as_ref()?;
@@ -77,7 +77,7 @@ pub fn services(cache: &ResourceCache) -> impl Iterator<Item = (&Service, Backup
             failure: service.status.backup_failure.as_deref(),
             scheduled_at: service.status.backup_scheduled_at,
         };
-        (!members.scripts.backup.is_empty()).then_some((service, history))
+        members.has_backups().then_some((service, history))
     })
 }
 
@@ -97,11 +97,11 @@ pub fn members(cache: &ResourceCache) -> impl Iterator<Item = (&Application, Bac
         })
 }
 
-/// The durable caches of running applications.
+/// The durable caches of running applications. The backups of a shared cache belong to its service.
 pub fn caches(cache: &ResourceCache) -> impl Iterator<Item = (&Cache, BackupHistory<'_>)> {
     let all = cache.list::<DurableCacheSpec>();
     all.filter(|durable| {
-        active(cache, durable.id()).is_some_and(ApplicationSpec::has_durable_cache)
+        active(cache, durable.id()).is_some_and(|spec| spec.has_durable_cache() && !spec.shares_cache())
     })
     .map(|durable| {
         let history = BackupHistory {

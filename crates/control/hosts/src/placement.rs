@@ -148,7 +148,10 @@ async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
 
     let address_of = |host: &HostId, port| Some(cache.hosts.get(host)?.spec.socket(port));
     let neighbors = cache.list_in::<ApplicationSpec>(application.scope());
-    let members = place_members(application, &placement, neighbors, &address_of);
+    // A replaced member's host stays in the placement until its cache has moved too.
+    let mut staying = placement.clone();
+    staying.retain(|host, _| !leaving.contains(host));
+    let members = place_members(application, &staying, neighbors, &address_of);
     let error = match &members {
         Err(cause) => Some(cause.to_string()),
         Ok(_) => (!errors.is_empty()).then(|| join(errors.values())),

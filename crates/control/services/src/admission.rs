@@ -81,6 +81,9 @@ fn complete(
         .get::<ServiceClassSpec>(&service.spec.class)
         .ok_or_else(|| ApiError::not_found(ServiceClassSpec::KIND, &service.spec.class))?;
 
+    if class.spec.members.cache_port().is_some() {
+        context.unguarded().check_feature(Feature::SharedCache)?;
+    }
     if old.is_none() {
         check_class_backup(
             context,
@@ -154,7 +157,7 @@ fn check_class_backup(
     class: &ServiceClassSpec,
 ) -> ApiResult<()> {
     let members = &class.members;
-    if members.disposable || !members.scripts.backup.is_empty() || in_dev_test(context, scope) {
+    if members.disposable || members.has_backups() || in_dev_test(context, scope) {
         return Ok(());
     }
     Err(rejected(format!(

@@ -2,6 +2,7 @@
 
 use dujiang_api::ConditionStatus;
 use dujiang_api::service::{ServiceLoss, ServiceMember, ServiceMemberState};
+use dujiang_api::storage::cache::CacheStatus;
 
 use crate::observation::ObservedMember;
 
@@ -107,6 +108,20 @@ pub(crate) fn replicated(members: &[ServiceMember], loss: &ServiceLoss) -> Verdi
             ),
         ),
     }
+}
+
+/// Withdraws a positive verdict while a data center lacks a write of the durable cache that the members serve.
+pub(crate) fn require_cache_replicas(replicated: Verdict, cache: Option<&CacheStatus>) -> Verdict {
+    let is_behind = |cache: &CacheStatus| {
+        let proven = cache.sync_set().map_or(0, |sync| sync.proven.len());
+        proven + 1 < cache.members.len().max(2)
+    };
+
+    if replicated.0 == ConditionStatus::True && cache.is_some_and(is_behind) {
+        let reason = "a replica of the cache is catching up; see `dujiang get caches`";
+        return (ConditionStatus::False, reason.to_owned());
+    }
+    replicated
 }
 
 #[cfg(test)]

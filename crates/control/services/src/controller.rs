@@ -9,6 +9,7 @@ use dujiang_api::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use dujiang_api::service::{
     CONFIGURED, READY, REPLICATED, Service, ServiceClassSpec, ServiceSpec, ServiceStatus,
 };
+use dujiang_api::storage::cache::DurableCacheSpec;
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::conditions::{find, is_met, renewed};
@@ -196,11 +197,17 @@ fn status(
         ),
     };
     let survivor = set.and_then(|set| Some(set.recovery?.survivor));
-    let ready = conditions::require_majority(ready, &members, survivor);
+    let resources = cluster.unguarded_snapshot();
+    let cache = resources.get::<DurableCacheSpec>(service.id());
+    let ready = match cache {
+        Some(_) => ready,
+        None => conditions::require_majority(ready, &members, survivor),
+    };
     let replicated = if members.is_empty() {
         ready.clone()
     } else {
-        conditions::replicated(&members, &class.loss)
+        let of_members = conditions::replicated(&members, &class.loss);
+        conditions::require_cache_replicas(of_members, cache.map(|cache| &cache.status))
     };
 
     // The snapshot of this pass may precede the parameters that this pass has written.

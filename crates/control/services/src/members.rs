@@ -55,8 +55,10 @@ impl Controller for Members {
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let cache = cluster.unguarded_snapshot();
+        let is_restored =
+            || is_closed::<RestoreCache>(&cache, id) || is_closed::<RestoreService>(&cache, id);
         if let Some(stored) = cache.get::<DurableCacheSpec>(id)
-            && stored.status.is_closed != is_closed::<RestoreCache>(&cache, id)
+            && stored.status.is_closed != is_restored()
         {
             let mut durable = stored.clone();
             durable.status.is_closed = !stored.status.is_closed;

@@ -128,6 +128,8 @@ pub struct ServiceSpec {
 impl ServiceSpec {
     /// A member's CPU limit if neither the service nor its class has one, in thousandths of a core.
     const CPU_MILLIS_DEFAULT: u32 = 500;
+    /// What a member that serves a cache needs besides the keys, which it may have to load from its volume.
+    const CACHE_MEMBER_MIB: u32 = 64;
 
     /// Fills in each omitted size and the version: from the stored spec `old`, or else from the class.
     pub fn complete(&mut self, old: Option<&Self>, class: &ServiceClassSpec) {
@@ -165,7 +167,7 @@ impl ServiceSpec {
             env["TZ"] = json!(zone);
         }
 
-        json!({
+        let mut spec = json!({
             "service_generation": generation,
             "owner": self.class,
             "command": class.command.first(),
@@ -180,7 +182,20 @@ impl ServiceSpec {
             "data_centers": self.data_centers,
             "instances": 1,
             "routes": [],
-        })
+        });
+
+        if class.members.cache_port().is_some() {
+            let keys_mib = self.memory_mib.unwrap_or(class.memory_mib) / 2;
+            let parameters = self.effective_parameters(class);
+            spec["memory_mib"] = json!(keys_mib + Self::CACHE_MEMBER_MIB);
+            spec["cache"] = json!({
+                "memory_mib": keys_mib,
+                "durable": true,
+                "eviction": parameters.get("eviction"),
+                "keyspace_events": parameters.get("keyspace_events"),
+            });
+        }
+        spec
     }
 
     /// The value of every parameter of the class.

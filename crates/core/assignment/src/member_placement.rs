@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::application::Application;
-use dujiang_api::application::instances::InstancePlacement;
+use dujiang_api::application::instances::{INSTANCES_MAX, InstancePlacement};
 use dujiang_api::application::member_set::{MemberPlacement, MemberRoutes, MemberSetStatus};
 use dujiang_types::HostId;
 
@@ -31,13 +31,24 @@ pub fn place_members<'a>(
 
         // The address of a Pod comes from its host's report.
         if application.spec.image.is_none() || placed.is_none() {
-            member.address = placed.and_then(|(host, placed)| address_of(host, placed.cache_port));
+            member.address = placed
+                .and_then(|(host, placed)| address_of(host, member_port(application, placed)?));
         }
         if member.host.is_none() {
             member.host = placed.map(|(host, _)| host.clone());
         }
     }
     Ok(Some(set))
+}
+
+/// The port on which a member accepts its callers and peers. A member restarts in place, so the port of a second instance
+/// is free if the cache needs its own port.
+fn member_port(application: &Application, placed: &InstancePlacement) -> Option<u16> {
+    if application.spec.shares_cache() {
+        placed.port(INSTANCES_MAX)
+    } else {
+        Some(placed.cache_port)
+    }
 }
 
 fn new_set<'a>(

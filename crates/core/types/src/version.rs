@@ -182,6 +182,8 @@ pub enum Feature {
     RestorePrecheck,
     /// An earlier version always names the bucket in the path.
     S3Addressing,
+    /// An earlier agent serves no cache at a member's port.
+    SharedCache,
     /// An earlier server chooses a singleton's successor without asking the peers.
     SingletonPromises,
     /// An earlier agent would mix a recovered object store with the old one.
@@ -208,6 +210,7 @@ impl Feature {
             Self::RegionalDefault => ([0, 3, 0], "the default `failure_domain: region`"),
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
+            Self::SharedCache => ([0, 3, 0], "a service that serves a durable cache"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
             Self::StoreRecovery => ([0, 3, 0], "the recovery of the object store"),
             Self::VolumeTakeover => ([0, 3, 0], "a volume's quick takeover"),

@@ -24,13 +24,26 @@ use crate::context::{Context, RETRY_DELAY, Routes, accept};
 /// the cache as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A relay to the application's durable cache, which admits the application's own program.
+pub(crate) fn durable_relay(context: &Arc<Context>) -> Relay {
+    let key = context.key.clone();
+    let source = Arc::clone(context);
+
+    Relay {
+        identity: context.identity.clone(),
+        is_password: Arc::new(move |text| key.is_token(text)),
+        routes: context.cache_route.subscribe(),
+        memory: MemoryBudget::default(),
+        barrier: Barrier::default(),
+        cache_key: Arc::new(move || Some(ApplicationKey(source.bindings().ok()?.cache_key))),
+    }
+}
+
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
-    let memory = MemoryBudget::default();
-    let barrier = Barrier::default();
+    let durable = durable_relay(&context);
 
     accept(listener, |mut client| {
-        let memory = memory.clone();
-        let barrier = barrier.clone();
+        let durable = durable.clone();
         let context = context.clone();
         async move {
             // The bindings of a Pod can be older than its routes.
@@ -40,16 +53,6 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
                     .bindings()
                     .is_ok_and(|bindings| bindings.has_durable_cache)
             {
-                let durable = Relay {
-                    identity: context.identity.clone(),
-                    key: context.key.clone(),
-                    routes: context.cache_route.subscribe(),
-                    memory,
-                    barrier,
-                    cache_key: Arc::new(move || {
-                        Some(ApplicationKey(context.bindings().ok()?.cache_key))
-                    }),
-                };
                 durable.serve(client).await;
             } else if let Err(error) = relay(&context, &mut client).await {
                 let _ = client

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::application::features::KeyspaceEvents;
+use dujiang_api::application::features::{CacheEviction, KeyspaceEvents};
 use dujiang_api::storage::cache::{CacheRoute, CacheStatus, READY};
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer};
 use dujiang_pki::ApplicationKey;
@@ -162,7 +162,7 @@ impl Fixture {
         let relay = Relay {
             cache_key: Arc::new(move || keys.borrow().first().cloned()),
             identity: ca.identity("dc/b/application/shop"),
-            key,
+            is_password: Arc::new(move |text| key.is_token(text)),
             routes: cache.routes.subscribe(),
             memory: dujiang_redis::MemoryBudget::default(),
             barrier: dujiang_redis::Barrier::default(),
@@ -187,6 +187,7 @@ impl Fixture {
             is_current: true,
             memory_mib: 16,
             keyspace_events: KeyspaceEvents::default(),
+            eviction: CacheEviction::default(),
             now_ms,
             leader_seen_ms: if self.has_leader { now_ms } else { 0 },
             lease_ms: LEASE_MS,

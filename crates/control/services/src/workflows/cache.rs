@@ -6,11 +6,9 @@ use dujiang_api::application::ApplicationSpec;
 use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::storage::cache::{
-    BackupCache, Cache, CacheReport, DurableCacheSpec, RestoreCache,
-};
+use dujiang_api::storage::cache::{BackupCache, Cache, DurableCacheSpec, RestoreCache};
 use dujiang_api::{Kind as _, Object};
-use dujiang_assignment::member_task::{MemberAction, MemberTask};
+use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::backup_history::retention;
 use dujiang_control_core::cache::ResourceCache;
@@ -22,12 +20,11 @@ use dujiang_databases::file_backups::{self, BACKUPS_MAX};
 use dujiang_hosts::tasks;
 use dujiang_types::AppId;
 use dujiang_types::version::Feature;
-use dujiang_types::versioned_secret::VersionedSecret;
 use dujiang_workflow::{Progress, Step};
 
 use super::backup::{BackupState, BackupStep, BackupWorkflow};
-use super::restore::{CLOSE_INTERVAL, RestoreStep, RestoreWorkflow};
-use super::task::{self, MEMBER_TIMEOUT, Outcome};
+use super::restore::{CLOSE_INTERVAL, RestoreStep, RestoreWorkflow, replace_keys};
+use super::task::{self, Outcome, check_complete, is_overdue, primary_report};
 
 pub(super) struct BackupCacheWorkflow;
 
@@ -138,7 +135,7 @@ impl Workflow for RestoreCacheWorkflow {
         match step {
             RestoreStep::Verify => verify(&ctx.cluster, cache, backup, source_uid, operation).await,
             RestoreStep::SaveCurrent => save_current(ctx, params, cache, operation).await,
-            RestoreStep::Restore => restore(ctx, cache, backup, source_uid, operation).await,
+            RestoreStep::Restore => replace_keys(ctx, cache, backup, source_uid, operation).await,
         }
     }
 }
@@ -146,6 +143,11 @@ impl Workflow for RestoreCacheWorkflow {
 async fn require_cache(cluster: &Cluster, id: &AppId) -> ApiResult<Cache> {
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     require_live(&application.metadata)?;
+    if application.spec.shares_cache() {
+        return Err(rejected(
+            "the cache belongs to a service; use `dujiang service backup` and `dujiang service restore`",
+        ));
+    }
     stored_cache(cluster, id).await
 }
 
@@ -162,15 +164,6 @@ fn check_room(cache: &Cache) -> ApiResult<()> {
         return Err(rejected(format!(
             "the cache has {BACKUPS_MAX} backups; wait until the oldest expires"
         )));
-    }
-    Ok(())
-}
-
-fn check_complete(cache: &Cache) -> ApiResult<()> {
-    if cache.status.is_incomplete {
-        return Err(rejected(
-            "a restore has not completed, so there is nothing to back up; run the restore again with --discard-current",
-        ));
     }
     Ok(())
 }
@@ -197,74 +190,13 @@ fn find_backup(
     }
 }
 
-/// The fresh report of the server that has been promoted in the cache's current epoch.
-fn primary_report(cluster: &Cluster, cache: &Cache) -> Option<CacheReport> {
-    let status = &cache.status;
-    let host = status
-        .primary
-        .as_ref()
-        .filter(|host| cluster.is_reporting(host))?;
-    let id = AppId::new(cache.id()).ok()?;
-
-    let observed = cluster.observed();
-    let report = observed.agents.get(host)?.report.caches.get(&id)?;
-    (report.is_open && report.marker.epoch == status.epoch).then(|| report.clone())
-}
-
-/// Starts or polls the task that performs `action` for the operation's current step. With `source_uid`, the action
-/// reads the backup of the purged cache with that UID.
-async fn poll(
-    cluster: &Cluster,
-    operation: &mut Operation,
-    cache: &Cache,
-    action: MemberAction,
-    source_uid: Option<String>,
-) -> ApiResult<Outcome> {
-    let step = task::current_step(operation)?;
-    let host = match tasks::host_of_part(cluster, operation, &step).await? {
-        Some(host) => Some(host),
-        None => primary_report(cluster, cache).and(cache.status.primary.clone()),
-    };
-    let Some((host, server)) = host.and_then(|host| cache.status.members.get_key_value(&host))
-    else {
-        if is_overdue(cluster, operation) {
-            let cause =
-                "the cache has no primary; start the operation again once the cache is ready";
-            return Ok(Outcome::Failed(cause.to_owned()));
-        }
-        wait(operation, "waiting for the cache's primary", cluster.now());
-        return Ok(Outcome::Running);
-    };
-
-    let request = MemberTask {
-        application: AppId::new(cache.id()).map_err(ApiError::internal)?,
-        uid: cache.spec.application_uid.clone(),
-        source_uid,
-        is_cache: true,
-        address: server.address,
-        volume: 0,
-        repository: Some(file_backups::repository(cluster)?),
-        passwords: VersionedSecret::default(),
-        action,
-    };
-    task::poll_on(cluster, operation, host, request).await
-}
-
-/// Whether the current step has waited too long for the primary.
-fn is_overdue(cluster: &Cluster, operation: &Operation) -> bool {
-    let step = operation.status.step.as_ref();
-    step.is_some_and(|step| step.since + MEMBER_TIMEOUT < cluster.now())
-}
-
 /// Starts or polls a backup. Once the backup has passed its test restore, returns it, for the caller to store in `cache`.
 async fn take_backup(
     cluster: &Cluster,
     cache: &mut Cache,
     operation: &mut Operation,
 ) -> ApiResult<Option<FileBackup>> {
-    check_complete(cache)?;
-
-    match poll(cluster, operation, cache, MemberAction::BackUp, None).await? {
+    match task::poll_cache(cluster, operation, cache, MemberAction::BackUp, None).await? {
         Outcome::Running => Ok(None),
         Outcome::Failed(cause) => Err(backup_failure(cluster, cache.clone(), cause).await),
         Outcome::Succeeded(outcome) => {
@@ -363,7 +295,7 @@ async fn expire(
     }
 
     let action = MemberAction::Forget(state.expired.clone());
-    poll(cluster, operation, cache, action, None)
+    task::poll_cache(cluster, operation, cache, action, None)
         .await?
         .progress()
 }
@@ -376,7 +308,7 @@ async fn verify(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let action = MemberAction::Verify(backup);
-    match poll(cluster, operation, &cache, action, source_uid).await? {
+    match task::poll_cache(cluster, operation, &cache, action, source_uid).await? {
         Outcome::Running => Ok(Progress::Waiting),
         Outcome::Succeeded(outcome) => {
             operation
@@ -386,33 +318,4 @@ async fn verify(
         }
         Outcome::Failed(cause) => Err(backup_failure(cluster, cache, cause).await),
     }
-}
-
-async fn restore(
-    ctx: &mut Context,
-    mut cache: Cache,
-    backup: FileBackup,
-    source_uid: Option<String>,
-    operation: &mut Operation,
-) -> ApiResult<Progress> {
-    let cluster = &ctx.cluster;
-    if !cache.status.is_incomplete {
-        cache.status.is_incomplete = true;
-        cache = cluster.save(cache).await?;
-    }
-
-    let action = MemberAction::Restore(backup);
-    match poll(cluster, operation, &cache, action, source_uid).await? {
-        Outcome::Running => return Ok(Progress::Waiting),
-        Outcome::Succeeded(outcome) => {
-            operation
-                .status
-                .log("completed", outcome.summary, cluster.now());
-            cache.status.is_incomplete = false;
-            ctx.txn.save(&cache)?;
-        }
-        // There is nothing to undo. The cache stays locked until a restore succeeds.
-        Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
-    }
-    Ok(Progress::Done)
 }

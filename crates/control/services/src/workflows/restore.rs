@@ -11,6 +11,7 @@ use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::deletion::FinalBackupSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::RestoreService;
+use dujiang_api::storage::cache::{Cache, DurableCacheSpec};
 use dujiang_assignment::member_task::MemberAction;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
@@ -23,7 +24,7 @@ use dujiang_workflow::{Progress, Step};
 
 use super::backup::{check_room, take_backup};
 use super::owner::Owner;
-use super::task::{self, COPY_TIMEOUT_S, MEMBER_TIMEOUT, Outcome};
+use super::task::{self, COPY_TIMEOUT_S, MEMBER_TIMEOUT, Outcome, primary_report};
 use crate::members::CLOSED_STEPS;
 use crate::observation::{ObservedMember, observe};
 
@@ -97,7 +98,7 @@ impl Workflow for RestoreWorkflow {
         match step {
             RestoreStep::Verify => verify(&ctx.cluster, params, operation).await,
             RestoreStep::SaveCurrent => save_current(ctx, params, operation).await,
-            RestoreStep::Restore => restore(&ctx.cluster, params, operation).await,
+            RestoreStep::Restore => restore(ctx, params, operation).await,
         }
     }
 }
@@ -214,11 +215,57 @@ async fn verify(
 }
 
 async fn restore(
-    cluster: &Cluster,
+    ctx: &mut Context,
     params: &RestoreService,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster.clone();
+    let id = &params.service;
+    if let Some(cache) = cluster.resources.get::<DurableCacheSpec>(id.as_str()).await? {
+        let owner = task::require_script(cluster, id, DataScript::Restore).await?;
+        let (backup, record) = find_backup(cluster, &owner, &params.backup)?;
+        let source_uid = record.map(|record| record.spec.uid);
+        return replace_keys(ctx, cache, backup, source_uid, operation).await;
+    }
+
     let (_, outcome) = poll_script(cluster, params, operation, MemberAction::Restore).await?;
     // After a failure there is nothing to undo. The class keeps half-restored data closed until a restore succeeds.
     Ok(outcome.conclude(cluster, operation))
+}
+
+/// Replaces the keys of a durable cache. The cache stays locked from then on, until a restore has succeeded.
+pub(super) async fn replace_keys(
+    ctx: &mut Context,
+    mut cache: Cache,
+    backup: FileBackup,
+    source_uid: Option<String>,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let cluster = &ctx.cluster;
+    if !cache.status.is_incomplete {
+        cache.status.is_incomplete = true;
+        cache = cluster.save(cache).await?;
+    }
+
+    // The restore of a service has closed only the members so far.
+    let is_open = primary_report(cluster, &cache).is_some_and(|report| !report.is_locked);
+    if is_open {
+        ctx.retry_after = Some(CLOSE_INTERVAL);
+        return Ok(Progress::Waiting);
+    }
+
+    let action = MemberAction::Restore(backup);
+    match task::poll_cache(cluster, operation, &cache, action, source_uid).await? {
+        Outcome::Running => return Ok(Progress::Waiting),
+        Outcome::Succeeded(outcome) => {
+            operation
+                .status
+                .log("completed", outcome.summary, cluster.now());
+            cache.status.is_incomplete = false;
+            ctx.txn.save(&cache)?;
+        }
+        // There is nothing to undo. The cache stays locked until a restore succeeds.
+        Outcome::Failed(cause) => operation.status.fail("failed", cause, cluster.now()),
+    }
+    Ok(Progress::Done)
 }

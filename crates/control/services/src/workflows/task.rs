@@ -1,10 +1,11 @@
-//! Runs one of a member's data scripts for an operation, on the host of a member that can commit.
+//! Runs the task of an operation on the host of a member that can commit, or of a durable cache's primary.
 
 use dujiang_api::application::member_set::DataScript;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_api::operation::Operation;
 use dujiang_api::service::ServiceSpec;
+use dujiang_api::storage::cache::{Cache, CacheReport, DurableCacheSpec};
 use dujiang_assignment::member_task::{MemberAction, MemberOutcome, MemberTask};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
@@ -42,7 +43,8 @@ pub(super) async fn require_script(
 ) -> ApiResult<Owner> {
     let application = Box::new(cluster.require::<ApplicationSpec>(id.as_str()).await?);
     let members = application.spec.members.as_ref();
-    let has_script = members.is_some_and(|members| !members.scripts.command(script).is_empty());
+    let has_script = members.is_some_and(|members| !members.scripts.command(script).is_empty())
+        || application.spec.shares_cache() && script != DataScript::Import;
     let check_live = |metadata: &ObjectMeta| {
         if script == DataScript::Backup && awaits_final_backup(metadata) {
             return Ok(());
@@ -128,6 +130,11 @@ pub(super) async fn poll_from(
     source_uid: Option<String>,
 ) -> ApiResult<Outcome> {
     let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
+    if application.spec.shares_cache() {
+        let cache = cluster.require::<DurableCacheSpec>(id.as_str()).await?;
+        return poll_cache(cluster, operation, &cache, action, source_uid).await;
+    }
+
     let step = operation
         .status
         .step
@@ -179,6 +186,79 @@ pub(super) async fn poll_from(
         action,
     };
     poll_on(cluster, operation, host, request).await
+}
+
+/// Fails if a restore has left only a part of the cache's keys.
+pub(super) fn check_complete(cache: &Cache) -> ApiResult<()> {
+    if cache.status.is_incomplete {
+        return Err(rejected(
+            "a restore has not completed, so there is nothing to back up; run the restore again with --discard-current",
+        ));
+    }
+    Ok(())
+}
+
+/// The fresh report of the server that has been promoted in the cache's current epoch.
+pub(super) fn primary_report(cluster: &Cluster, cache: &Cache) -> Option<CacheReport> {
+    let status = &cache.status;
+    let host = status
+        .primary
+        .as_ref()
+        .filter(|host| cluster.is_reporting(host))?;
+    let id = AppId::new(cache.id()).ok()?;
+
+    let observed = cluster.observed();
+    let report = observed.agents.get(host)?.report.caches.get(&id)?;
+    (report.is_open && report.marker.epoch == status.epoch).then(|| report.clone())
+}
+
+/// Starts or polls the task that performs `action` for the operation's current step. With `source_uid`, the action
+/// reads the backup of the purged cache with that UID.
+pub(super) async fn poll_cache(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    cache: &Cache,
+    action: MemberAction,
+    source_uid: Option<String>,
+) -> ApiResult<Outcome> {
+    if action == MemberAction::BackUp {
+        check_complete(cache)?;
+    }
+
+    let step = current_step(operation)?;
+    let host = match tasks::host_of_part(cluster, operation, &step).await? {
+        Some(host) => Some(host),
+        None => primary_report(cluster, cache).and(cache.status.primary.clone()),
+    };
+    let Some((host, server)) = host.and_then(|host| cache.status.members.get_key_value(&host))
+    else {
+        if is_overdue(cluster, operation) {
+            let cause =
+                "the cache has no primary; start the operation again once the cache is ready";
+            return Ok(Outcome::Failed(cause.to_owned()));
+        }
+        wait(operation, "waiting for the cache's primary", cluster.now());
+        return Ok(Outcome::Running);
+    };
+
+    let request = MemberTask {
+        application: AppId::new(cache.id()).map_err(ApiError::internal)?,
+        uid: cache.spec.application_uid.clone(),
+        source_uid,
+        is_cache: true,
+        address: server.address,
+        volume: 0,
+        repository: Some(file_backups::repository(cluster)?),
+        passwords: VersionedSecret::default(),
+        action,
+    };
+    poll_on(cluster, operation, host, request).await
+}
+
+/// Whether the current step has waited too long for the primary.
+pub(super) fn is_overdue(cluster: &Cluster, operation: &Operation) -> bool {
+    let step = operation.status.step.as_ref();
+    step.is_some_and(|step| step.since + MEMBER_TIMEOUT < cluster.now())
 }
 
 /// The name of the operation's current step, which also names the step's task.

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CacheSpec {
-    /// Memory in MiB, beyond which the least recently used keys are evicted. A durable cache refuses writes instead.
+    /// Memory in MiB, beyond which the least recently used keys are evicted. A durable cache follows `eviction` instead.
     pub memory_mib: u32,
     /// Whether all instances share one persistent primary, with a replica in each other data center. Otherwise each host has
     /// its own volatile server. If omitted, a durable cache stays durable, and an application with workers gets a durable
@@ -24,6 +24,32 @@ pub struct CacheSpec {
     /// Which keyspace notifications the cache publishes; `generic` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace_events: Option<KeyspaceEvents>,
+    /// What a durable cache does when it is full; `none` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eviction: Option<CacheEviction>,
+}
+
+/// What a full durable cache does: `none` refuses writes, `lru` evicts the least recently used keys, and `volatile-lru`
+/// evicts only keys that expire.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the type's description explains them")]
+pub enum CacheEviction {
+    #[default]
+    None,
+    Lru,
+    VolatileLru,
+}
+
+impl CacheEviction {
+    /// The value of the server's parameter `maxmemory-policy`.
+    pub fn policy(self) -> &'static str {
+        match self {
+            Self::None => "noeviction",
+            Self::Lru => "allkeys-lru",
+            Self::VolatileLru => "volatile-lru",
+        }
+    }
 }
 
 impl CacheSpec {

@@ -34,11 +34,14 @@ pub fn volumes_dir(uid: &str) -> String {
     format!("members/{uid}")
 }
 
-/// Whether the `spec` of an application or a service class has members that neither have a `backup` script nor are
-/// `disposable`.
+/// Whether the `spec` of an application or a service class has members that neither have a `backup` script, nor are
+/// `disposable`, nor serve a cache.
 pub fn lacks_backup(spec: &serde_json::Value) -> bool {
     let members = &spec["members"];
-    !members.is_null() && members["scripts"]["backup"][0].is_null() && members["disposable"] != true
+    !members.is_null()
+        && members["scripts"]["backup"][0].is_null()
+        && members["disposable"] != true
+        && spec["cache"].is_null()
 }
 
 /// Runs an application's command as one member in each data center. The members replicate by themselves.
@@ -75,6 +78,9 @@ pub struct MemberPort {
     /// Whether only the other members may connect, as for replication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub peers_only: bool,
+    /// Whether the platform serves a durable cache at this port, instead of the members' own server. Only for a service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serves_cache: bool,
     /// The port, from 10500 to 10999, on which gateways accept plain TCP connections for this port. Gateways do not
     /// authenticate the clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,6 +118,17 @@ impl PublishedPort {
 }
 
 impl MemberSetSpec {
+    /// The port at which the members serve their application's durable cache. Such members have no data of their own.
+    pub fn cache_port(&self) -> Option<u16> {
+        let mut ports = self.ports.values();
+        ports.find(|port| port.serves_cache).map(|port| port.port)
+    }
+
+    /// Whether the platform can back the data up, through the scripts or as a durable cache.
+    pub fn has_backups(&self) -> bool {
+        !self.scripts.backup.is_empty() || self.cache_port().is_some()
+    }
+
     /// The port that gateways publish. Validation allows at most one such port.
     pub fn published_port(&self) -> Option<PublishedPort> {
         let mut open_ports = self.ports.values().filter(|port| !port.peers_only);

@@ -471,6 +471,12 @@ impl ApplicationSpec {
         self.cache.is_some_and(CacheSpec::is_durable)
     }
 
+    /// Whether the application is a service whose members serve its durable cache to other applications.
+    pub fn shares_cache(&self) -> bool {
+        let members = self.members.as_ref();
+        members.is_some_and(|members| members.cache_port().is_some())
+    }
+
     /// The number of hosts that the application needs in each of its data centers.
     pub fn hosts_wanted(&self) -> usize {
         self.hosts_per_data_center.map_or(1, usize::from)

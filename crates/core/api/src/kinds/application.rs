@@ -433,6 +433,13 @@ fn validate_cache(spec: &ApplicationSpec, old: Option<&Application>, errors: &mu
         "applies only with `durable: true`",
     );
 
+    errors.require(
+        spec.cache
+            .is_none_or(|cache| cache.is_durable() || cache.eviction.is_none()),
+        "spec.cache.eviction",
+        "applies only with `durable: true`",
+    );
+
     if let Some(old) = old
         .and_then(|old| old.spec.cache)
         .filter(|cache| cache.is_durable())

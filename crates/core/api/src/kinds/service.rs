@@ -190,6 +190,13 @@ fn validate_against_class(
         "spec.data_centers",
         "the class does not replicate; name one data center, or use another class",
     );
+    errors.require(
+        class.members.cache_port().is_none()
+            || spec.memory_mib.is_none()
+            || spec.memory_mib >= old.and_then(|old| old.memory_mib),
+        "spec.memory_mib",
+        "cannot be lowered, because the keys might not fit",
+    );
     if let Some(volume_mib) = spec.volume_mib {
         let min = class.members.volume_mib.into();
         errors.range("spec.volume_mib", volume_mib, min..=4 * LIMIT_MAX);

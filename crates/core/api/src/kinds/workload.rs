@@ -84,13 +84,18 @@ fn validate_members(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         "spec.command",
         "members need a command",
     );
+    errors.require(
+        !spec.shares_cache() || spec.service_generation.is_some(),
+        "spec.members.ports",
+        "only a service can have `serves_cache`; declare `uses: { NAME: redis }`",
+    );
 
     let fields = [
         ("spec.sdk", spec.sdk),
         ("spec.singleton", spec.singleton == Some(true)),
         ("spec.volume", spec.volume.is_some()),
         ("spec.database", spec.database),
-        ("spec.cache", spec.cache.is_some()),
+        ("spec.cache", spec.cache.is_some() && !spec.shares_cache()),
         ("spec.instances", spec.instances != 1),
         ("spec.hosts_per_data_center", spec.hosts_wanted() != 1),
         ("spec.autoscale", spec.autoscale.is_some()),

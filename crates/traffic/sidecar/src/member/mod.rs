@@ -9,6 +9,7 @@
 //! The sidecar knows no engine. `docs/applications/services.md` is the contract between this module and the scripts.
 
 mod admin;
+mod cache;
 mod cluster_file;
 mod configuration;
 mod health;
@@ -37,6 +38,7 @@ use crate::services::CONNECTIONS_MAX;
 /// it starts.
 pub(crate) fn prepare(member: &Arc<Member>, endpoints: &mut JoinSet<()>) -> io::Result<()> {
     cluster_file::write(member, &mut String::new())?;
+    cache::listen(member, endpoints)?;
 
     let routes = member.view().routes;
     let peers = (0..routes.members.len()).filter(|index| *index != member.id.index);

@@ -223,6 +223,13 @@ impl Member {
             .collect()
     }
 
+    /// Whether `text` is the password of a current caller, or the cluster's secret, which the scripts use.
+    pub(super) fn is_password(&self, text: &str) -> bool {
+        let accounts = self.accounts(&self.state.borrow().view.callers);
+        let mut passwords = accounts.values().chain([&self.key.0.0]);
+        passwords.any(|password| self.key.is_same_secret(text, password))
+    }
+
     /// Stops admitting applications, and closes their connections.
     pub(super) fn close(&self) {
         self.state.send_modify(|state| state.is_stopping = true);

@@ -277,6 +277,13 @@ async fn mariadb_returns_after_outages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
+async fn redis_is_maintained_and_survives_faults() {
+    let phases = ["parameters", "redeploy", "move", "loss", "continuing_region", "restore", "purge"];
+    run_service_phases("redis", &phases).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
 async fn kafka_is_maintained() {
     run_service_phases("kafka", &["redeploy", "restore", "move", "full"]).await;
 }

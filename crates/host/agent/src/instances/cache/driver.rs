@@ -180,6 +180,7 @@ impl CacheContext {
             keys,
             memory_mib: spec.memory_mib,
             keyspace_events: spec.keyspace_events.unwrap_or_default(),
+            eviction: spec.eviction.unwrap_or_default(),
             now_ms: boottime_ms(),
             leader_seen_ms: self.leader_seen_ms.load(Ordering::Relaxed),
             lease_ms: Timing::of(profile).lease_ms,
