@@ -101,7 +101,8 @@ pub fn members(cache: &ResourceCache) -> impl Iterator<Item = (&Application, Bac
 pub fn caches(cache: &ResourceCache) -> impl Iterator<Item = (&Cache, BackupHistory<'_>)> {
     let all = cache.list::<DurableCacheSpec>();
     all.filter(|durable| {
-        active(cache, durable.id()).is_some_and(|spec| spec.has_durable_cache() && !spec.shares_cache())
+        active(cache, durable.id())
+            .is_some_and(|spec| spec.has_durable_cache() && !spec.shares_cache())
     })
     .map(|durable| {
         let history = BackupHistory {

@@ -19,6 +19,8 @@ pub enum ParseError {
     Selector { term: String },
     #[error("{text:?} is not a percentage below 100%, such as 99.9%")]
     Percentage { text: String },
-    #[error("{text:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\" or \"CRON_TZ=Asia/Shanghai 30 0 1 * *\"")]
+    #[error(
+        "{text:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\" or \"CRON_TZ=Asia/Shanghai 30 0 1 * *\""
+    )]
     Schedule { text: String },
 }

@@ -221,7 +221,11 @@ async fn restore(
 ) -> ApiResult<Progress> {
     let cluster = &ctx.cluster.clone();
     let id = &params.service;
-    if let Some(cache) = cluster.resources.get::<DurableCacheSpec>(id.as_str()).await? {
+    if let Some(cache) = cluster
+        .resources
+        .get::<DurableCacheSpec>(id.as_str())
+        .await?
+    {
         let owner = task::require_script(cluster, id, DataScript::Restore).await?;
         let (backup, record) = find_backup(cluster, &owner, &params.backup)?;
         let source_uid = record.map(|record| record.spec.uid);

@@ -147,14 +147,10 @@ pub fn next_tick(schedule: &str, at: Timestamp) -> Result<Timestamp, ParseError>
         ""
     };
 
-    let parsed: Schedule = format!("{second}{fields}")
-        .parse()
-        .map_err(|_| invalid())?;
+    let parsed: Schedule = format!("{second}{fields}").parse().map_err(|_| invalid())?;
     let after =
         jiff_of_cron::Timestamp::from_nanosecond(at.as_nanosecond()).map_err(|_| invalid())?;
-    let next = parsed
-        .after(after.to_zoned(zone))
-        .next();
+    let next = parsed.after(after.to_zoned(zone)).next();
     next.and_then(|time| Timestamp::from_second(time.timestamp().as_second()).ok())
         .ok_or_else(invalid)
 }

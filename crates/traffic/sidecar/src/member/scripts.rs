@@ -95,7 +95,11 @@ impl Scripts {
     async fn run_in_container(&self, script: &[String]) -> io::Result<String> {
         let outcome = launcher::run_script(script, &self.variables).await?;
 
-        check(ExitStatus::from_raw(outcome.wait_status), &outcome.errors, MESSAGE_CHARS_MAX)?;
+        check(
+            ExitStatus::from_raw(outcome.wait_status),
+            &outcome.errors,
+            MESSAGE_CHARS_MAX,
+        )?;
         Ok(outcome.output)
     }
 }
@@ -111,7 +115,11 @@ async fn read_output(output: impl AsyncRead + Unpin) -> io::Result<String> {
 
 /// Waits until a script and all its processes have ended. If the script has failed, the error is its last line on
 /// standard error, with at most `chars_max` characters.
-pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>, chars_max: usize) -> io::Result<()> {
+pub(super) async fn finish(
+    child: &mut Child,
+    errors: Option<ChildStderr>,
+    chars_max: usize,
+) -> io::Result<()> {
     let mut errors = errors.ok_or(io::ErrorKind::BrokenPipe)?;
     let mut tail = Vec::new();
     let mut buffer = vec![0; ERRORS_BYTES_MAX];
@@ -120,7 +128,11 @@ pub(super) async fn finish(child: &mut Child, errors: Option<ChildStderr>, chars
         tail.drain(..tail.len().saturating_sub(ERRORS_BYTES_MAX));
     }
 
-    check(child.wait().await?, &String::from_utf8_lossy(&tail), chars_max)
+    check(
+        child.wait().await?,
+        &String::from_utf8_lossy(&tail),
+        chars_max,
+    )
 }
 
 /// Fails with the last line of `errors` unless a script has succeeded.

@@ -259,7 +259,10 @@ async fn run(member: &Member, script: DataScript, mut tunnel: TlsStream<Socket>)
             frames::send(&mut (&mut output).take(limit), &mut writer).await?;
             tokio::io::copy(&mut output, &mut sink()).await
         };
-        let (sent, finished) = tokio::join!(send, scripts::finish(&mut child, errors, scripts::REPORT_CHARS_MAX));
+        let (sent, finished) = tokio::join!(
+            send,
+            scripts::finish(&mut child, errors, scripts::REPORT_CHARS_MAX)
+        );
         sent?;
 
         let failure = finished.err().map(|error| error.to_string());

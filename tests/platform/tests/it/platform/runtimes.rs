@@ -251,8 +251,11 @@ fn scripts_of_the_service_classes_work_on_their_engines() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_is_maintained_and_restored() {
-    let cluster =
-        run_service_phases("mariadb", &["load", "mysql", "redeploy", "restore", "purge", "full"]).await;
+    let cluster = run_service_phases(
+        "mariadb",
+        &["load", "mysql", "redeploy", "restore", "purge", "full"],
+    )
+    .await;
 
     let scope: Scope = "suite/runtime/dev".parse().unwrap();
     let hosts = Suite {
@@ -266,7 +269,11 @@ async fn mariadb_is_maintained_and_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn mariadb_survives_faults() {
-    run_service_phases("mariadb", &["freeze", "partition", "stall", "loss", "overload"]).await;
+    run_service_phases(
+        "mariadb",
+        &["freeze", "partition", "stall", "loss", "overload"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -278,7 +285,15 @@ async fn mariadb_returns_after_outages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
 async fn redis_is_maintained_and_survives_faults() {
-    let phases = ["parameters", "redeploy", "move", "loss", "continuing_region", "restore", "purge"];
+    let phases = [
+        "parameters",
+        "redeploy",
+        "move",
+        "loss",
+        "continuing_region",
+        "restore",
+        "purge",
+    ];
     run_service_phases("redis", &phases).await;
 }
 

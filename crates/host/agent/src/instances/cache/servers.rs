@@ -326,7 +326,8 @@ impl LocalCache {
             id: id.clone(),
             singleton_epoch: singleton.map(|status| status.epoch).filter(|_| is_private),
             spec,
-            budget: Budget::of(id, application.scope(), host).for_service(application.spec.service_generation.is_some()),
+            budget: Budget::of(id, application.scope(), host)
+                .for_service(application.spec.service_generation.is_some()),
             address,
             local_key,
             keys,
