@@ -220,7 +220,9 @@ class Import(unittest.TestCase):
     def test_several_schemas_are_imported_and_restored(self) -> None:
         self.load((SEVERAL_DUMP + END).encode())
         backup = script("mariadb/backup.py", "backup").stdout
-        self.assertEqual(script("mariadb/backup.py", "verify", stdin=backup).returncode, 0)
+        verify_as_root = "import backup, server; server.COMMON_OPTIONS += 'user=root\\n'; backup.verify()"
+        verified = subprocess.run([sys.executable, "-c", verify_as_root], cwd=SERVICES / "mariadb", input=backup, capture_output=True)
+        self.assertEqual(verified.returncode, 0, verified.stderr[-2000:])
 
         schemas.create(self.admin, "later")
         self.query("DELETE FROM `ry-cloud`.log")
