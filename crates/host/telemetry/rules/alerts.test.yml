@@ -52,6 +52,7 @@ tests:
   - name: degraded sync set of synchronous units only
     interval: 10s
     input_series:
+      - { series: 'dujiang_control_is_leader', values: "1x60" }
       - { series: 'dujiang_control_unit_fully_replicated{unit="sync"}', values: "0x60" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x60" }
       - { series: 'dujiang_control_unit_fully_replicated{unit="async"}', values: "0x60" }
@@ -64,6 +65,23 @@ tests:
             exp_annotations:
               summary: "The sync set of unit sync is missing replicas"
               runbook_url: docs/runbooks/units.md#durabilitydegraded
+
+  - name: commits in one region, despite the last samples of the lost region
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x36" }
+      - { series: 'dujiang_control_unit_commits_in_one_region{dc="a",unit="u"}', values: "0x6 1x14 0x14" }
+      - { series: 'dujiang_control_unit_commits_in_one_region{dc="lost",unit="u"}', values: "0x12" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: DurabilityDegraded }
+      - eval_time: 3m
+        alertname: DurabilityDegraded
+        exp_alerts:
+          - exp_labels: { severity: critical, protection: region, unit: u }
+            exp_annotations:
+              summary: "Unit u acknowledges commits that are in only one region"
+              runbook_url: docs/runbooks/units.md#durabilitydegraded
+      - { eval_time: 5m, alertname: DurabilityDegraded }
 
   - name: 5% error rate
     interval: 10s
@@ -175,6 +193,7 @@ tests:
   - name: failover unavailable for synchronous units only
     interval: 10s
     input_series:
+      - { series: 'dujiang_control_is_leader', values: "1x66" }
       - { series: 'dujiang_control_unit_failover_automatic{unit="sync"}', values: "1x6 0x60" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x66" }
       - { series: 'dujiang_control_unit_failover_automatic{unit="async"}', values: "0x66" }

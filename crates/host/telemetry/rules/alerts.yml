@@ -368,10 +368,21 @@ groups:
 
   - name: durability
     rules:
+      # Only the leader's samples count, because the last samples of a lost data center say that all is well.
+      - record: platform:unit:commits_in_one_region
+        expr: group by (unit) (dujiang_control_unit_commits_in_one_region == 1 and on (dc, instance) platform:leader:timestamp_seconds)
+      - alert: DurabilityDegraded
+        expr: platform:unit:commits_in_one_region
+        for: 15s
+        labels: { severity: critical, protection: region }
+        annotations:
+          summary: "Unit {{ $labels.unit }} acknowledges commits that are in only one region"
+          runbook_url: docs/runbooks/units.md#durabilitydegraded
       - alert: DurabilityDegraded
         expr: |
-          max by (unit) (dujiang_control_unit_fully_replicated) == 0
+          group by (unit) (dujiang_control_unit_fully_replicated == 0 and on (dc, instance) platform:leader:timestamp_seconds)
             and on (unit) max by (unit) (dujiang_control_unit_sync_replication_required) == 1
+            unless on (unit) platform:unit:commits_in_one_region
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -387,7 +398,7 @@ groups:
           runbook_url: docs/runbooks/units.md#configurationdrift
       - alert: AutomaticFailoverUnavailable
         expr: |
-          max by (unit) (dujiang_control_unit_failover_automatic) == 0
+          group by (unit) (dujiang_control_unit_failover_automatic == 0 and on (dc, instance) platform:leader:timestamp_seconds)
             and on (unit) max by (unit) (dujiang_control_unit_sync_replication_required) == 1
         for: 2m
         labels: { severity: critical }

@@ -257,6 +257,11 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
         |view| Some((view.rpo.durability.fully_replicated == ConditionStatus::True).into()),
     );
     gauge(
+        "unit_commits_in_one_region",
+        "1 while a unit with the failure domain region acknowledges commits without the other region",
+        |view| Some(view.commits_in_one_region().into()),
+    );
+    gauge(
         "unit_failover_automatic",
         "0 if failover needs an operator",
         |view| Some(view.rpo.automatic.into()),

@@ -23,8 +23,8 @@ use crate::operation::Operation;
 use crate::protocol::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::status::summary::Summary;
 use crate::status::verdict::Verdict;
-use crate::unit::Unit;
 use crate::unit::rpo::{CurrentRpo, HostStats, ReplicationLag};
+use crate::unit::{FailureDomain, Unit};
 
 /// The state of the whole platform.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -242,6 +242,18 @@ pub struct UnitView {
 }
 
 impl UnitView {
+    /// Whether the unit should have each commit in two regions, but acknowledges commits that are in only one.
+    pub fn commits_in_one_region(&self) -> bool {
+        let status = &self.unit.status;
+        let region = |dc| status.placement.get(dc).map(|placement| &placement.region);
+
+        status.failure_domain == Some(FailureDomain::Region)
+            && status.claims.iter().any(|claim| {
+                let is_near = |dc| region(dc).is_some() && region(dc) == region(&claim.primary);
+                claim.set.required_acks == 0 || claim.set.members.iter().any(is_near)
+            })
+    }
+
     /// Whether the agent of the replica in the unit's home data center has reported recently. If not, the primary's
     /// state is unknown.
     pub fn is_home_reporting(&self) -> bool {

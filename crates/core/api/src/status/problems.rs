@@ -128,6 +128,11 @@ impl Summary {
             }
             _ => format!("Customers are served, but {title}"),
         };
+        if units().any(UnitView::commits_in_one_region) {
+            headline = format!(
+                "{headline}; protection is reduced, because commits are in only one region"
+            );
+        }
         if problems.len() > 1 {
             headline = format!("{headline}; further problems: {}", problems.len() - 1);
         }
@@ -516,6 +521,29 @@ mod tests {
             assert_eq!((summary.state, &*summary.headline), (state, headline));
             assert_eq!(summary.is_ready(), state == Healthy, "{headline}");
         }
+    }
+
+    #[test]
+    fn headline_says_when_commits_are_in_one_region() {
+        let headline = |members: &[&str], required_acks: u8| {
+            let place = |region| json!({"host": "h", "port": 1, "region": region});
+            let placement = json!({"a": place("west"), "b": place("west"), "c": place("east")});
+            let claim = json!({"epoch": 1, "primary": "a", "set": {"members": members, "required_acks": required_acks}});
+            let status = status(&[
+                ("agents/a/reporting", json!(false)),
+                ("units/unit-1/unit/status/failure_domain", json!("region")),
+                ("units/unit-1/unit/status/placement", placement),
+                ("units/unit-1/unit/status/claims", json!([claim])),
+            ]);
+            Summary::of(&status).headline
+        };
+
+        let cause = "Customers are served, but the data center a is unreachable";
+        let reduced =
+            format!("{cause}; protection is reduced, because commits are in only one region");
+        assert_eq!(headline(&["c"], 1), cause);
+        assert_eq!(headline(&["b"], 1), reduced);
+        assert_eq!(headline(&[], 0), reduced);
     }
 
     #[test]

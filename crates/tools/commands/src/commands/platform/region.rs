@@ -42,10 +42,21 @@ pub(super) fn recover(
 ) -> Result<(), Failure> {
     let client = context.client()?.unscoped();
 
-    let (hosts, services) = context.block_on(async {
-        let mut data_centers = client.resources::<DataCenterSpec>().list(None).await?;
-        data_centers.retain(|dc| dc.spec.region == *region);
+    let mut data_centers =
+        context.block_on(async { Ok(client.resources::<DataCenterSpec>().list(None).await?) })?;
+    let regions: BTreeSet<&str> = data_centers
+        .iter()
+        .map(|dc| dc.spec.region.as_str())
+        .collect();
+    if !regions.contains(region.as_str()) {
+        let regions = Vec::from_iter(regions).join(", ");
+        return Err(Failure::usage(format!(
+            "the region {region} does not exist; the regions are {regions}"
+        )));
+    }
+    data_centers.retain(|dc| dc.spec.region == *region);
 
+    let (hosts, services) = context.block_on(async {
         let Status {
             mut hosts,
             mut region_risks,
