@@ -257,6 +257,11 @@ impl World {
             self.persist_epoch(at, record.status.epoch, Continuation::Nothing);
         }
 
+        if self.has_promotion_timed_out(at) {
+            self.begin_kill(at);
+            return;
+        }
+
         let Some(action) = &step.action else { return };
         let replica = self.replica(at);
         let occupied = replica.persisting || self.is_promoting(at);
@@ -286,6 +291,16 @@ impl World {
         self.replica(at)
             .promoting
             .is_some_and(|(_, since)| self.now.saturating_sub(since) < PROMOTION_MAX)
+            || self.has_promotion_timed_out(at)
+    }
+
+    /// The agent stops such a server, and stays busy until the server has exited.
+    fn has_promotion_timed_out(&self, at: ReplicaId) -> bool {
+        self.db(at).process == Process::Promoting
+            && self
+                .replica(at)
+                .promoting
+                .is_some_and(|(_, since)| self.now.saturating_sub(since) >= PROMOTION_MAX)
     }
 
     fn persist_epoch(&mut self, at: ReplicaId, epoch: Epoch, then: Continuation) {

@@ -102,6 +102,13 @@ fn refused_standbys_do_not_block_a_home_that_stays() {
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
 }
 
+/// A disk stalls for longer than a promotion may take, and the server would finish that promotion during a later election.
+#[test]
+fn late_promotion_does_not_disturb_an_election() {
+    let outcome = run(2_027_010_912_385, &Options::new(Scenario::Regions));
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+}
+
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn calm() {

@@ -178,7 +178,12 @@ pub(crate) async fn execute(
                 ));
             }
 
-            replica.promote_after(unproven, epoch, &set).await?;
+            let promoted = replica.promote_after(unproven, epoch, &set).await;
+            // A request cannot be withdrawn. The server would look like a detached standby, and then promote itself.
+            if promoted.is_err() && replica.state().primary_epoch >= Some(epoch) {
+                replica.stop_now().await?;
+            }
+            promoted?;
         }
         Action::SetSync { set } => {
             let confirmed = replica.set_sync(&set).await?;
