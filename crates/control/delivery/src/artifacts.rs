@@ -18,7 +18,7 @@ use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, admission};
 use dujiang_pki::ReleaseKey;
-use dujiang_release::java::POM_FILE;
+use dujiang_release::java::build_files;
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::disk_space::DiskSpace;
@@ -387,10 +387,10 @@ pub(crate) async fn receive_dependencies(
     .map_err(ApiError::internal)
 }
 
-/// Whether the uploaded source in `staging` is a Maven project. The run reports an upload that cannot be read.
-pub(crate) async fn is_maven_project(staging: &TempDir) -> ApiResult<bool> {
+/// Whether the uploaded source in `staging` is a project of Maven or Gradle. The run reports an upload that cannot be read.
+pub(crate) async fn is_java_project(staging: &TempDir) -> ApiResult<bool> {
     let source = staging.path().join(PACKAGE_FILE);
-    blocking(move || Ok(contains(&source, POM_FILE).unwrap_or(false))).await
+    blocking(move || Ok(build_files().any(|name| contains(&source, name).unwrap_or(false)))).await
 }
 
 /// Fails if the disk that holds `dir` has less than the reserved space free. This keeps uploaded packages from filling

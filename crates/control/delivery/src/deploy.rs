@@ -39,7 +39,7 @@ pub(crate) async fn start(
         pipeline: pipeline.clone(),
         commit: Some(artifacts::digest(&staging).await?),
         trusted_upload: is_trusted_uploader(cluster, caller),
-        shares_workspace: artifacts::is_maven_project(&staging).await?,
+        shares_workspace: artifacts::is_java_project(&staging).await?,
     };
 
     let mut run = controller_operation(

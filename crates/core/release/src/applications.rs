@@ -29,11 +29,11 @@ enum ListError {
 /// Returns the applications of a `dujiang.yaml`, each as a project of its own with the top-level fields as defaults. A
 /// file without `applications` describes one application.
 ///
-/// `has_pom` says whether the project is a Maven project, whose applications need no command.
+/// `is_java` says whether Maven or Gradle builds the project, so that its applications need no command.
 pub fn parse(
     text: &str,
     procfile: Option<&str>,
-    has_pom: bool,
+    is_java: bool,
 ) -> Result<Vec<Project>, ParseError> {
     let mut applications = split(text)?;
     for application in &mut applications {
@@ -43,7 +43,7 @@ pub fn parse(
         } else {
             procfile
         };
-        application.complete(procfile, has_pom)?;
+        application.complete(procfile, is_java)?;
     }
 
     Ok(applications)

@@ -4,6 +4,13 @@ use serde::Deserialize;
 
 /// The file that makes a directory a Maven project.
 pub const POM_FILE: &str = "pom.xml";
+/// The files of which any one makes a directory a Gradle project, or a module of such a project.
+pub const GRADLE_FILES: [&str; 4] = [
+    "build.gradle",
+    "build.gradle.kts",
+    "settings.gradle",
+    "settings.gradle.kts",
+];
 /// The directory of a release into which a build unpacks a Java application.
 pub const JAVA_DIR: &str = ".java";
 /// The memory that a typical Spring Boot service needs outside its heap: classes, compiled code and thread stacks.
@@ -23,6 +30,11 @@ pub struct JavaSettings {
     pub opentelemetry: bool,
     /// The JAR or WAR to run, relative to the application's directory.
     pub archive: Option<String>,
+}
+
+/// The files of which any one makes a directory a project of Maven or Gradle.
+pub fn build_files() -> impl Iterator<Item = &'static str> {
+    GRADLE_FILES.into_iter().chain([POM_FILE])
 }
 
 /// The largest heap as a percentage of an instance's memory limit: three quarters of the memory beyond 256 MiB, and at

@@ -23,12 +23,21 @@ use crate::procfile::{self, CommandLine, ProcessDefinition};
 /// The name of the file in which a project describes its application and its build steps.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
 /// The names of the steps that the platform adds to a pipeline's run. A project cannot give these names to its own
-/// steps. `pip`, `npm` and `mvn-package` run only if the project has such dependencies. [`BUILD_STEP`] is not listed, because that
+/// steps. The steps of pip, npm, Maven and Gradle run only if the project uses these tools. [`BUILD_STEP`] is not listed, because that
 /// name is reserved only in a project with a `build` command.
-pub const BUILT_IN_STEPS: [&str; 6] =
-    ["checkout", "pip", "npm", MAVEN_STEP, "standards", "package"];
+pub const BUILT_IN_STEPS: [&str; 7] = [
+    "checkout",
+    "pip",
+    "npm",
+    MAVEN_STEP,
+    GRADLE_STEP,
+    "standards",
+    "package",
+];
 /// The name of the step that builds a Maven project.
 pub const MAVEN_STEP: &str = "mvn-package";
+/// The name of the step that builds a Gradle project.
+pub const GRADLE_STEP: &str = "gradle-assemble";
 /// The virtual environment into which a run installs `requirements.txt`.
 pub const PYTHON_DIR: &str = ".venv";
 /// The directory into which a run installs the dependencies of `package.json`.
@@ -269,9 +278,9 @@ impl Project {
         !self.routes.is_empty()
     }
 
-    /// Takes the missing commands from a Procfile. A Maven project (`has_pom`) without any command, and a module,
+    /// Takes the missing commands from a Procfile. A project of Maven or Gradle (`is_java`) without any command, and a module,
     /// become Java applications. Fails if there is nothing to run.
-    pub fn complete(&mut self, procfile: Option<&str>, has_pom: bool) -> Result<(), ParseError> {
+    pub fn complete(&mut self, procfile: Option<&str>, is_java: bool) -> Result<(), ParseError> {
         let commands = procfile::parse(procfile.unwrap_or_default())
             .map_err(|error| ParseError::without_line(&error))?;
 
@@ -287,7 +296,7 @@ impl Project {
         }
 
         let has_no_command = self.command.0.is_empty() && self.processes.is_empty();
-        if has_pom && (has_no_command || self.module.is_some()) {
+        if is_java && (has_no_command || self.module.is_some()) {
             self.java.get_or_insert_default();
         }
         if self.needs_java_command() {

@@ -55,8 +55,10 @@ pub enum JavaError {
     NoMirror,
     #[error("Maven reports: {errors}")]
     Maven { errors: String },
+    #[error("Gradle reports: {errors}")]
+    Gradle { errors: String },
     #[error(
-        "{name} needs one executable JAR or WAR in its directory target, but has {count}; set `module` or `java.archive` in dujiang.yaml"
+        "{name} needs one executable JAR or WAR in its directory target or build/libs, but has {count}; set `module` or `java.archive` in dujiang.yaml"
     )]
     ArchiveCount { name: String, count: usize },
     #[error(

@@ -14,12 +14,12 @@ use dujiang_artifact::{
 };
 use dujiang_release::applications;
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
-use dujiang_release::java::{JAVA_DIR, POM_FILE};
+use dujiang_release::java::{JAVA_DIR, build_files};
 use dujiang_release::job::{
     DEPENDENCIES_FILE, Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
 };
 use dujiang_release::mirror::MAVEN;
-use dujiang_release::project::{BuildStep, MAVEN_STEP, PROJECT_FILE, Project};
+use dujiang_release::project::{BuildStep, GRADLE_STEP, MAVEN_STEP, PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary};
 use dujiang_service::files;
 use dujiang_standards::{
@@ -31,7 +31,7 @@ use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use crate::built_tree::BuiltTree;
 use crate::error::{JavaError, RunError};
-use crate::java::{Assembler, Assembly, jdk, maven, module_dir, read_procfile};
+use crate::java::{Assembler, Assembly, gradle, jdk, maven, module_dir, read_procfile};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
 use crate::{dependencies, git, step};
@@ -319,7 +319,12 @@ impl Run<'_> {
 
         command
             .env("PATH", path)
-            .env("MAVEN_OPTS", maven::jvm_options(&self.work));
+            .env("MAVEN_OPTS", maven::jvm_options(&self.work))
+            .env("MAVEN_USER_HOME", self.work.join("maven-wrapper"))
+            .env("GRADLE_USER_HOME", gradle::user_home(&self.work));
+        if let Some(mirror) = self.maven_mirror() {
+            command.env("MVNW_REPOURL", mirror.trim_end_matches('/'));
+        }
         command.envs(dependencies::variables(&self.request.mirrors));
         command
     }
@@ -352,6 +357,7 @@ impl Run<'_> {
         fs::create_dir_all(self.work.join(JAVA_CACHE_DIR))?;
         if let Some(mirror) = self.maven_mirror() {
             maven::write_settings(&self.work, mirror)?;
+            gradle::write_settings(&self.work, mirror)?;
         }
 
         Ok(BuiltTree {
@@ -367,9 +373,9 @@ impl Run<'_> {
                 error,
             })?;
         let procfile = read_procfile(&self.project_dir)?;
-        let has_pom = self.project_dir.join(POM_FILE).is_file();
+        let is_java = build_files().any(|name| self.project_dir.join(name).is_file());
 
-        applications::parse(&text, procfile.as_deref(), has_pom).map_err(|error| {
+        applications::parse(&text, procfile.as_deref(), is_java).map_err(|error| {
             RunError::InvalidProject {
                 file: PROJECT_FILE,
                 cause: error.to_string(),
@@ -398,7 +404,9 @@ impl Run<'_> {
             self.step_command(program, &self.work)
         })?;
 
-        if let Some(step) = maven::step(applications, &self.project_dir) {
+        let java_step = maven::step(applications, &self.project_dir)
+            .or_else(|| gradle::step(applications, &self.project_dir));
+        if let Some(step) = java_step {
             self.maven_mirror().ok_or(JavaError::NoMirror)?;
             project.pipeline.steps.insert(0, step);
         }
@@ -494,10 +502,12 @@ impl Run<'_> {
             .map_err(RunError::Process);
         drop(throwaway);
 
-        if step.name == MAVEN_STEP
-            && outcome.is_err()
-            && let Some(error) = maven::reported_error(&self.work, &self.project_dir)
-        {
+        let reported = match (step.name.as_str(), &outcome) {
+            (MAVEN_STEP, Err(_)) => maven::reported_error(&self.work, &self.project_dir),
+            (GRADLE_STEP, Err(_)) => gradle::reported_error(&self.work, &self.project_dir),
+            _ => None,
+        };
+        if let Some(error) = reported {
             return Err(error.into());
         }
 

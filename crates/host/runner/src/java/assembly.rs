@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 use super::archive::{Archive, library_name};
 use super::tools::{self, OPENTELEMETRY_AGENT, TOMCAT_9, TOMCAT_10};
-use super::{dubbo, jdk, maven, spring};
+use super::{dubbo, gradle, jdk, maven, spring};
 use crate::error::{JavaError, RunError};
 
 /// A service with Feign, `MyBatis` and Flyway needs about 20 CPU seconds to start, and may have a fraction of a core.
@@ -51,7 +51,7 @@ impl Assembler<'_> {
         let dir = module_dir(self.project_dir, project);
         let (_, mut archive) = find_archive(&dir, project)?;
         let inputs = json!([
-            archive.fingerprint(&maven::built_jars(self.project_dir))?,
+            archive.fingerprint(&built_jars(self.project_dir))?,
             digest_of_inputs(&dir, project)?,
             project.document,
             jdk::home(slice::from_ref(project))?,
@@ -187,7 +187,7 @@ impl Assembler<'_> {
         libraries: &mut BTreeSet<String>,
     ) -> io::Result<()> {
         let place = |path: &str| format!("{JAVA_DIR}/app/{path}");
-        let own = maven::built_jars(self.project_dir);
+        let own = built_jars(self.project_dir);
         for path in archive.paths() {
             if library_name(&path)
                 .is_some_and(|name| !own.contains(name) && !name.contains("-SNAPSHOT"))
@@ -228,7 +228,22 @@ impl Assembler<'_> {
     }
 }
 
-/// Opens the archive that the project names, or else the only runnable archive in `target`. Also returns its path in `dir`.
+/// The file names of the JARs of all modules that were built in `dir` and below.
+fn built_jars(dir: &Path) -> BTreeSet<String> {
+    let mut jars: BTreeSet<String> = gradle::archives(dir).chain(maven::built_jar(dir)).collect();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let is_skipped = ["src", "target", "node_modules", ".git"]
+            .iter()
+            .any(|name| entry.file_name() == *name);
+        if !is_skipped && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            jars.extend(built_jars(&entry.path()));
+        }
+    }
+
+    jars
+}
+
+/// Opens the archive that the project names, or else the only runnable archive that was built. Also returns its path in `dir`.
 fn find_archive(dir: &Path, project: &Project) -> Result<(String, Archive), RunError> {
     let open = |name: String| match Archive::open(&dir.join(&name)) {
         Ok(archive) => Ok((name, archive)),
@@ -238,17 +253,20 @@ fn find_archive(dir: &Path, project: &Project) -> Result<(String, Archive), RunE
         return open(name);
     }
 
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir.join("target"))
+    // The Shade plugin keeps its input as `original-NAME.jar`, and Spring Boot's plugin for Gradle as `NAME-plain.war`.
+    let of_maven = fs::read_dir(dir.join("target"))
         .into_iter()
         .flatten()
         .flatten()
-    {
-        let name = format!("target/{}", entry.file_name().display());
-        // The Shade plugin keeps its input as `original-NAME.jar`.
-        if matches!(name.rsplit('.').next(), Some("jar" | "war"))
-            && !name.starts_with("target/original-")
-        {
+        .map(|entry| format!("target/{}", entry.file_name().display()))
+        .filter(|name| !name.starts_with("target/original-"));
+    let of_gradle = gradle::archives(dir)
+        .filter(|name| !name.contains("-plain."))
+        .map(|name| format!("{}/{name}", gradle::ARCHIVE_DIR));
+
+    let mut found = Vec::new();
+    for name in of_maven.chain(of_gradle) {
+        if matches!(name.rsplit('.').next(), Some("jar" | "war")) {
             let (name, mut archive) = open(name)?;
             if archive.main_class()?.is_some() || archive.is_web_archive() {
                 found.push((name, archive));

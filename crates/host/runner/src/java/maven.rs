@@ -1,6 +1,5 @@
 //! The step that runs `mvn package`, and the settings with which every step finds the mirror and the local repository.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
@@ -11,11 +10,16 @@ use dujiang_release::project::{BuildStep, MAVEN_STEP, Project};
 use crate::error::JavaError;
 
 /// The first build of a large project downloads several hundred libraries.
-const TIMEOUT_S: u64 = 1_800;
-const QUOTED_LINES: usize = 4;
+pub(super) const TIMEOUT_S: u64 = 1_800;
+pub(super) const QUOTED_LINES: usize = 4;
+/// A wrapper that was checked out on Windows has carriage returns, and is not executable.
 const SCRIPT: &str = r#"
-command -v mvn >/dev/null || { echo "the host has no Maven; an operator must run apt-get install maven"; exit 1; }
-exec bash -o pipefail -c 'mvn "$@" 2>&1 | tee "$TMPDIR/maven.log"' mvn"#;
+maven=mvn
+if [ -f mvnw ] && [ -f .mvn/wrapper/maven-wrapper.properties ]; then
+  sed -i 's/\r$//' mvnw && chmod +x mvnw && maven=./mvnw
+fi
+command -v $maven >/dev/null || { echo "the host has no Maven; an operator must run apt-get install maven"; exit 1; }
+exec bash -o pipefail -c '"$0" "$@" 2>&1 | tee "$TMPDIR/maven.log"' $maven"#;
 
 /// The step that builds the modules of all `applications` in `dir`. `None` without a `pom.xml`, and if each Java application
 /// has its own `build` command, an image or a ready archive.
@@ -118,28 +122,17 @@ pub(crate) fn reported_error(work: &Path, project_dir: &Path) -> Option<JavaErro
     (!errors.is_empty()).then_some(JavaError::Maven { errors })
 }
 
-/// The file names, `ARTIFACT-VERSION.jar`, of the modules that Maven has built in `dir` and below.
-pub(super) fn built_jars(dir: &Path) -> BTreeSet<String> {
-    let mut jars = BTreeSet::new();
-    let properties =
-        read_text(&dir.join("target/maven-archiver/pom.properties")).unwrap_or_default();
+/// The file name, `ARTIFACT-VERSION.jar`, under which other modules package the module that Maven has built in `dir`.
+pub(super) fn built_jar(dir: &Path) -> Option<String> {
+    let properties = read_text(&dir.join("target/maven-archiver/pom.properties")).ok()?;
     let property = |prefix| {
         properties
             .lines()
             .find_map(|line| line.strip_prefix(prefix))
     };
-    if let Some((artifact, version)) = property("artifactId=").zip(property("version=")) {
-        jars.insert(format!("{artifact}-{version}.jar"));
-    }
-
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let is_skipped = ["src", "target", "node_modules", ".git"]
-            .iter()
-            .any(|name| entry.file_name() == *name);
-        if !is_skipped && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            jars.extend(built_jars(&entry.path()));
-        }
-    }
-
-    jars
+    Some(format!(
+        "{}-{}.jar",
+        property("artifactId=")?,
+        property("version=")?
+    ))
 }

@@ -1,8 +1,9 @@
-//! Builds Maven projects, and turns a JAR or WAR into an application's files, command and variables.
+//! Builds projects of Maven and Gradle, and turns a JAR or WAR into an application's files, command and variables.
 
 mod archive;
 mod assembly;
 mod dubbo;
+pub(crate) mod gradle;
 pub(crate) mod jdk;
 pub(crate) mod maven;
 mod spring;

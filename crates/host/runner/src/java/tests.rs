@@ -11,7 +11,7 @@ use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
 use super::assembly::Assembler;
-use super::{dubbo, jdk, maven, spring, tools};
+use super::{dubbo, gradle, jdk, maven, spring, tools};
 
 const MANIFEST: (&str, &[u8]) = (
     "META-INF/MANIFEST.MF",
@@ -256,6 +256,26 @@ fn maven_builds_all_modules_in_one_step() {
         "module: a, java: {archive: ready.jar}",
     ] {
         assert!(maven::step(&[project(fields)], dir.path()).is_none());
+    }
+}
+
+#[test]
+fn gradle_builds_only_what_is_not_built_otherwise() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["settings.gradle.kts", "old/pom.xml", "build/libs/ready.jar"] {
+        write(dir.path(), name, "");
+    }
+
+    for (fields, is_built) in [
+        ("module: web", true),
+        ("java: {archive: build/libs/chosen.jar}", true),
+        ("java: {archive: build/libs/ready.jar}", false),
+        ("module: old", false),
+        ("build: make", false),
+        ("command: [own], java: {version: 25}", false),
+    ] {
+        let step = gradle::step(&[project(fields)], dir.path());
+        assert_eq!(step.is_some(), is_built, "{fields}");
     }
 }
 

@@ -331,6 +331,13 @@ async fn change_feed_continues_or_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Maven and Gradle"]
+async fn gradle_and_the_maven_wrapper_build() {
+    let cluster = empty_platform().await;
+    run(&mut python(&cluster, "java_builds.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, Maven and the service engines"]
 async fn spring_cloud_serves_through_restarts() {
     let cluster = empty_platform().await;

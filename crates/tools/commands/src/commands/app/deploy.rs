@@ -10,7 +10,7 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};
 use dujiang_release::build::BuildProgress;
-use dujiang_release::java::POM_FILE;
+use dujiang_release::java::{GRADLE_FILES, POM_FILE};
 use dujiang_release::job::SOURCE_FILE;
 use dujiang_release::operation::{Promote, RollBackRelease};
 use dujiang_release::pipeline::{PipelineSpec, is_implicit};
@@ -76,7 +76,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Packs the project in `dir`. Ignored files and Maven's output are left out, unless an application names them.
+    /// Packs the project in `dir`. Ignored files and the output of Maven and Gradle are left out, unless an application names them.
     pub(super) fn pack(applications: &[Project], dir: &Path) -> Result<Self, Failure> {
         let scratch = tempfile::tempdir()
             .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
@@ -102,7 +102,7 @@ impl Source {
         }
         if applications.iter().any(Project::needs_java_command) {
             names.retain(|name| {
-                !is_maven_output(dir, name)
+                !(is_maven_output(dir, name) || is_gradle_output(dir, name))
                     || declared
                         .iter()
                         .any(|path| Path::new(name).starts_with(path))
@@ -152,6 +152,15 @@ impl Source {
 fn is_maven_output(dir: &Path, name: &str) -> bool {
     Path::new(name).ancestors().any(|parent| {
         parent.ends_with("target") && dir.join(parent).with_file_name(POM_FILE).is_file()
+    })
+}
+
+/// Whether the file `name` is in the directory `build` or `.gradle` of a Gradle module.
+fn is_gradle_output(dir: &Path, name: &str) -> bool {
+    Path::new(name).ancestors().skip(1).any(|parent| {
+        let is_beside = |script: &&str| dir.join(parent).with_file_name(script).is_file();
+        (parent.ends_with("build") || parent.ends_with(".gradle"))
+            && GRADLE_FILES.iter().any(is_beside)
     })
 }
 

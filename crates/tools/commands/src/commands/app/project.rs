@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use dujiang_release::applications;
-use dujiang_release::java::POM_FILE;
+use dujiang_release::java::build_files;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::{files, text_file};
@@ -115,6 +115,7 @@ pub(crate) fn read_all(dir: &Path) -> Result<Vec<Project>, Failure> {
     let procfile =
         files::if_exists(text_file::read(&procfile)).map_err(Failure::file("read", &procfile))?;
 
-    applications::parse(&text, procfile.as_deref(), dir.join(POM_FILE).is_file())
+    let is_java = build_files().any(|name| dir.join(name).is_file());
+    applications::parse(&text, procfile.as_deref(), is_java)
         .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }

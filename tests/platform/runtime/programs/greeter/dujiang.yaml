@@ -1,0 +1,7 @@
+name: greeter
+owner: sales
+module: web
+cpu_millis: 1000
+memory_mib: 384
+hostnames: [greeter.localhost]
+routes: [{ prefix: / }]
