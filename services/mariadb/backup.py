@@ -2,7 +2,7 @@
 
 A backup has one JSON object on each line:
 
-    {"format": 2}
+    {"format": 2, "position": {...}}                  the snapshot's position in the binary log, if any
     {"schema": "reports"}                             the schema of the next records; null is the service's own
     {"sql": "CREATE TABLE ...", "session": {...}}     a statement, and the session variables it needs
     {"view": "CREATE VIEW ...", "session": {...}}     a view, which may use views that come later
@@ -14,14 +14,17 @@ Format 1 has only the service's own schema.
 mariadb-dump is not used, because it cannot compute checksums in its snapshot, and rounds FLOAT values.
 """
 
+import contextlib
 import fcntl
 import json
 import os
 import re
 import sys
+from collections.abc import Callable, Iterator
 
 import pymysql
 
+import binlog
 import loading
 import member
 import schemas
@@ -178,7 +181,10 @@ def read_schemas(connection):
 
 
 def backup():
-    connection = member.connect()
+    write(member.connect(), binlog.snapshot_position)
+
+
+def write(connection: pymysql.Connection, position_of: Callable[[pymysql.Connection], dict | None]) -> None:
     set_session(connection, DATA_SESSION)
     definitions = read_schemas(connection)
     execute(connection, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
@@ -194,7 +200,7 @@ def backup():
             yield definition
 
     # A table can take its default values from a sequence of another schema.
-    emit({"format": FORMAT})
+    emit({"format": FORMAT, "position": position_of(connection)})
     for is_table in (False, True):
         for before, _tables, _after in each_schema():
             for record in before:
@@ -222,15 +228,16 @@ def backup():
 
 
 def read_records():
-    """Returns the records on standard input. The format is checked at once, and the end marker last."""
-    if parse(sys.stdin.buffer.readline()).get("format") not in (1, FORMAT):
+    """Returns the position and the records on standard input. The format is checked at once, and the end marker last."""
+    header = parse(sys.stdin.buffer.readline())
+    if header.get("format") not in (1, FORMAT):
         raise Refusal("The input is not a backup of a MariaDB service")
 
     def records():
         while not (record := parse(sys.stdin.buffer.readline())).get("end"):
             yield record
 
-    return records()
+    return header.get("position"), records()
 
 
 def parse(line):
@@ -312,8 +319,8 @@ def load(connection, records, socket=member.SOCKET):
     return summary
 
 
-def verify():
-    records = read_records()
+@contextlib.contextmanager
+def scratch_directory() -> Iterator[None]:
     with open("/tmp/scratch.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         # If memory runs out, the kernel must kill the scratch server and not the member's server.
@@ -325,16 +332,24 @@ def verify():
         try:
             loading.require_space()
             server.create(server.SCRATCH, SCRATCH_SOCKET)
-            with server.standalone(server.SCRATCH, SCRATCH_SOCKET, "--innodb-flush-log-at-trx-commit=0"):
-                with loading.connect_as_owner(SCRATCH_SOCKET) as connection:
-                    summary = load(connection, records, SCRATCH_SOCKET)
+            yield
         finally:
             volume.remove(server.SCRATCH)
+
+
+def scratch_server(*arguments: str) -> contextlib.AbstractContextManager[pymysql.Connection]:
+    return server.standalone(server.SCRATCH, SCRATCH_SOCKET, "--innodb-flush-log-at-trx-commit=0", *arguments)
+
+
+def verify():
+    _position, records = read_records()
+    with scratch_directory(), scratch_server(), loading.connect_as_owner(SCRATCH_SOCKET) as connection:
+        summary = load(connection, records, SCRATCH_SOCKET)
     print(f"A scratch server restored {summary}")
 
 
 def restore():
-    records = read_records()
+    _position, records = read_records()
     database = loading.ClosedDatabase("restore")
     database.empty()
     with loading.connect_as_owner() as connection:

@@ -11,6 +11,7 @@ spec:
     - accounts.py
     - backup.py
     - ballot.py
+    - binlog.py
     - damage.py
     - differences.py
     - dump_import.py
@@ -19,6 +20,7 @@ spec:
     - loading.py
     - member.py
     - metrics.py
+    - rewind.py
     - schemas.py
     - server.py
     - settings.py
@@ -63,6 +65,7 @@ spec:
       backup: [python3, backup.py, backup]
       verify: [python3, backup.py, verify]
       restore: [python3, backup.py, restore]
+      rewind: [python3, rewind.py]
       import: [python3, dump_import.py]
     bindings:
       MYSQL_HOST: $(HOST)

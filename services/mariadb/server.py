@@ -42,6 +42,17 @@ key_buffer_size=1M
 aria_pagecache_buffer_size=8M
 """
 
+# Crash recovery reads the binary log, so every server on the member's data needs these options.
+LOG_OPTIONS = """
+log_bin=binlog
+log_slave_updates
+sync_binlog=1
+binlog_format=ROW
+binlog_annotate_row_events=0
+max_binlog_size=16M
+binlog_expire_logs_seconds=604800
+"""
+
 CLUSTER_OPTIONS = """
 bind_address={address}
 port=3306
@@ -57,7 +68,6 @@ slow_query_log_file=/dev/stdout
 enforce_storage_engine=InnoDB
 # Neither setting checks PARTITION ... ENGINE=MyISAM.
 skip_partition
-binlog_format=ROW
 wsrep_on=ON
 wsrep_provider={provider}
 wsrep_provider_options="{provider_options}"
@@ -120,7 +130,7 @@ def write_options(directory, socket, buffer_pool_mib, more):
 
     path = socket + ".cnf"
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-        file.write(text + more)
+        file.write(text + ("" if directory == SCRATCH else LOG_OPTIONS) + more)
     return f"--defaults-file={path}"
 
 

@@ -14,6 +14,7 @@ import time
 import pymysql
 
 import ballot
+import binlog
 import damage
 import election
 import member
@@ -150,9 +151,14 @@ def supervise(process, history, is_founder):
             if not serving and galera["wsrep_local_state_comment"] == "Synced":
                 if is_founder:
                     begin_term(connection, term)
+                if os.path.exists(volume.COPY_RECORD):
+                    binlog.discard(connection)
+                    os.remove(volume.COPY_RECORD)
                 volume.update_record(branch=term)
                 publish(position=history.fields(), serving=True)
                 serving = True
+            if serving:
+                binlog.purge(connection)
         except pymysql.MySQLError:
             # The server does not listen during an SST. Later, `status.py` reports a server that hangs.
             connection = None

@@ -15,6 +15,8 @@ from server import DATA
 # version: the MariaDB version that the system tables belong to.
 RECORD_FILE = "/volume/member.json"
 GRASTATE = f"{DATA}/grastate.dat"
+# mariabackup leaves this file in data that it has copied from another member.
+COPY_RECORD = f"{DATA}/xtrabackup_info"
 NO_UUID = "00000000-0000-0000-0000-000000000000"
 # The compressed copy of the dump that an import reads twice.
 SPOOL_FILE = "/volume/import.gz"

@@ -39,6 +39,7 @@ os.environ.update(
 )
 sys.path.insert(0, str(SERVICES / "mariadb"))
 
+import binlog
 import differences
 import loading
 import member
@@ -135,6 +136,12 @@ def script(path: str, *arguments: str, stdin: bytes = b"") -> subprocess.Complet
     return subprocess.run([sys.executable, SERVICES / path, *arguments], input=stdin, capture_output=True, preexec_fn=limit)
 
 
+def with_scratch_server(module: str, function: str, stdin: bytes) -> subprocess.CompletedProcess:
+    """Runs a script of MariaDB that starts a server. A member is not root, but this test is."""
+    code = f"import member, server, {module}; server.COMMON_OPTIONS += 'user=root\\n'; member.run({module}.{function})"
+    return subprocess.run([sys.executable, "-c", code], cwd=SERVICES / "mariadb", input=stdin, capture_output=True)
+
+
 def wait_for(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + 180
     while not condition():
@@ -220,8 +227,7 @@ class Import(unittest.TestCase):
     def test_several_schemas_are_imported_and_restored(self) -> None:
         self.load((SEVERAL_DUMP + END).encode())
         backup = script("mariadb/backup.py", "backup").stdout
-        verify_as_root = "import backup, server; server.COMMON_OPTIONS += 'user=root\\n'; backup.verify()"
-        verified = subprocess.run([sys.executable, "-c", verify_as_root], cwd=SERVICES / "mariadb", input=backup, capture_output=True)
+        verified = with_scratch_server("backup", "verify", backup)
         self.assertEqual(verified.returncode, 0, verified.stderr[-2000:])
 
         schemas.create(self.admin, "later")
@@ -237,6 +243,48 @@ class Import(unittest.TestCase):
         self.assertEqual(script("mariadb/dump_import.py", stdin=f"CREATE TABLE whole (id int);\n{END}".encode()).returncode, 0)
         self.assertEqual(self.query("SHOW TABLES") + self.query("SELECT * FROM `ry-cloud`.counts"), (("whole",), (2, 1)))
         self.assertIn(b"ry-cloud is not empty", script("mariadb/dump_import.py", stdin=(SEVERAL_DUMP + END).encode()).stderr)
+
+    def next_second(self) -> int:
+        """Commits heartbeats around the start of the next second, as a member does, and returns that second."""
+        second = int(time.time()) + 1
+        wait_for(lambda: time.time() >= second)
+        member.execute(self.admin, "UPDATE dujiang_member.heartbeat SET beats = beats + 1 WHERE member = 0")
+        return second
+
+    def rewind(self, backup: bytes, second: int) -> subprocess.CompletedProcess:
+        return with_scratch_server("rewind", "main", b"%d\n%s" % (second, backup))
+
+    def test_rewinds_to_any_second_after_a_backup(self) -> None:
+        self.load(f"CREATE TABLE account (id int PRIMARY KEY, name text);\nINSERT INTO account VALUES (1,'王芳');\n{END}".encode())
+        self.query("TRUNCATE account")
+        before_backup = self.next_second()
+        backup = script("mariadb/backup.py", "backup").stdout
+
+        states = {}
+        for statements in [
+            ["INSERT INTO account VALUES (1, '李冰')", "SET STATEMENT timestamp = 2100000000 FOR INSERT INTO account VALUES (2, UUID())"],
+            ["CREATE TABLE log (line text)", "CREATE TRIGGER t AFTER UPDATE ON account FOR EACH ROW INSERT INTO log VALUES (OLD.name)"],
+            ["UPDATE account SET name = 'wrong'", "ALTER TABLE account ADD balance int DEFAULT 7"],
+            ["DROP TABLE account"],
+        ]:
+            for statement in statements:
+                self.query(statement)
+            member.execute(self.admin, "UPDATE dujiang_member.heartbeat SET beats = beats + 1 WHERE member = 0")
+            member.execute(self.admin, "FLUSH BINARY LOGS")
+            # The first line has the position.
+            expected = script("mariadb/backup.py", "backup").stdout.partition(b"\n")[2]
+            states[self.next_second()] = expected
+
+        for second, expected in states.items():
+            rewound = self.rewind(backup, second)
+            self.assertEqual(rewound.stdout.partition(b"\n")[2], expected, rewound.stderr[-2000:])
+            # The result is the base of the next rewind.
+            backup = rewound.stdout
+
+        self.assertIn(b"has later data", self.rewind(backup, before_backup).stderr)
+        self.assertIn(b"does not reach that time yet", self.rewind(backup, second + 3600).stderr)
+        binlog.discard(self.admin)
+        self.assertIn(b"does not reach back", self.rewind(backup, self.next_second()).stderr)
 
     def test_names_every_difference_before_it_loads(self) -> None:
         refusal = self.load((DIFFERENT_DUMP + UNSUPPORTED_DUMP + END).encode(), status=1)

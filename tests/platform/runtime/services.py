@@ -381,6 +381,26 @@ def restore(service):
         pass
 
 
+def rewind(service: Service) -> None:
+    """A restore to a time undoes a wrong DELETE, and keeps every earlier write. Another member than the writer has taken the backup."""
+    member().run("service", "backup", service.name)
+    loss(service)
+
+    second = int(time.time()) + 1
+    wait_for("the next second", lambda: time.time() >= second)
+    wrong = 'MYSQL_PWD=$MYSQL_PASSWORD mariadb -u "$MYSQL_USER" "$MYSQL_DATABASE" -e "DELETE FROM orders"'
+    before = service.read()
+    member().run("app", "exec", "orders", "--", "sh", "-c", wrong)
+    later = service.write(HOME)
+    assert service.read() == {later}
+
+    restore = ["service", "restore", service.name, "--time"]
+    assert "no backup before" in member().run(*restore, "2020-01-01T00:00:00Z", status=EXIT_REJECTED)
+    assert "in the future" in member().run(*restore, "2100-01-01T00:00:00Z", status=EXIT_REJECTED)
+    member().run(*restore, time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second)))
+    assert wait_for("all data", service.read) == before
+
+
 def load(service: Service) -> None:
     """MariaDB imports a dump in the forms that Windows saves."""
     text = "SET NAMES utf8mb4;\r\nCREATE TABLE orders (name varchar(100) PRIMARY KEY);\r\nINSERT INTO orders VALUES ('王錦'),('李冰的订单');\r\n"
@@ -442,7 +462,7 @@ def full(service):
 
 SERVICES = {service.engine: service for service in [MariaDB, Kafka, Redis]}
 FAULTS = [freeze, partition, stall, loss, overload, outage, damage, region, continuing_region]
-PHASES = {phase.__name__: phase for phase in [redeploy, move, *FAULTS, load, mysql, parameters, restore, purge, full]}
+PHASES = {phase.__name__: phase for phase in [redeploy, move, *FAULTS, load, mysql, parameters, restore, rewind, purge, full]}
 
 
 def main():

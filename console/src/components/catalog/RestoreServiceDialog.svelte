@@ -21,14 +21,19 @@
 
   const starter = new OperationStarter();
   let discardCurrent = $state(false);
+  let time = $state('');
 
   async function onsubmit() {
-    const operation = await starter.start(type, { ...target, backup: backup.id, discard_current: discardCurrent });
+    const source = time ? { time: new Date(time).toISOString() } : { backup: backup.id };
+    const operation = await starter.start(type, { ...target, ...source, discard_current: discardCurrent });
     navigate(pathTo('operations', operation.metadata.name));
   }
 </script>
 
 <FormDialog title="{t().workflows[type]} {name}" effects={t().effects[type]} {onsubmit} {onclose}>
   <p>{t().fields.backup} <code>{backup.id.slice(0, 8)}</code> · {formatTime(backup.time)}</p>
+  {#if type === 'restore-service'}
+    <label>{t().catalog.laterTime}<input type="datetime-local" step="1" bind:value={time} /></label>
+  {/if}
   <label><input type="checkbox" bind:checked={discardCurrent} /> {t().catalog.discardCurrent}</label>
 </FormDialog>

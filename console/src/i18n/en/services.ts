@@ -65,6 +65,7 @@ export const messages = {
     backupsUnsupported: 'This class has no backups',
     backupFailed: 'The last backup or test restore failed',
     beforeRestore: 'Taken before a restore',
+    laterTime: 'Instead, restore the data of this local time (MariaDB)',
     discardCurrent: 'Do not back up the current data, because it is damaged. The restore then cannot be undone.',
   },
   rollout: {

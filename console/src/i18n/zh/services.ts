@@ -65,6 +65,7 @@ export const messages = {
     backupsUnsupported: '此服务类型不支持备份',
     backupFailed: '最近一次备份或恢复测试失败',
     beforeRestore: '恢复前的备份',
+    laterTime: '改为恢复到此本地时间的数据（MariaDB）',
     discardCurrent: '当前数据已损坏，不再备份。此次恢复将无法撤销。',
   },
   rollout: {

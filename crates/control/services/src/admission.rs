@@ -84,6 +84,9 @@ fn complete(
     if class.spec.members.cache_port().is_some() {
         context.unguarded().check_feature(Feature::SharedCache)?;
     }
+    if !class.spec.members.scripts.rewind.is_empty() {
+        context.unguarded().check_feature(Feature::ServiceRewind)?;
+    }
     if old.is_none() {
         check_class_backup(
             context,

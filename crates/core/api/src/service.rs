@@ -278,12 +278,17 @@ params! {
         /// The name of the service, or of an application with members.
         pub service: AppId,
     }
-    /// Replaces the data of a service by one of its backups.
+    /// Replaces the data of a service by one of its backups, or by the data of a point in time.
     RestoreService = "restore-service", |params| application_target(&params.service), {
         /// The name of the service, or of an application with members.
         pub service: AppId,
         /// The ID of one of the service's backups, or the name of a `FinalBackup` in the service's environment.
+        #[serde(default)]
         pub backup: String,
+        /// Instead of a backup, the time before which the commits are kept. Fractions of a second are ignored.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<String>, format = DateTime)]
+        pub time: Option<jiff::Timestamp>,
         /// Whether to skip the backup of the current data, by which the restore could be undone.
         #[serde(default)]
         pub discard_current: bool,

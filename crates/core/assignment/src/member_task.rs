@@ -6,6 +6,7 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::backup::file_backup::FileBackup;
 use dujiang_types::versioned_secret::VersionedSecret;
 use dujiang_types::{AppId, OperationId};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// A request to run one of a member's scripts, with its input or output in a restic repository or at a user.
@@ -52,6 +53,13 @@ pub enum MemberAction {
     Verify(FileBackup),
     /// Replaces the service's data by this backup.
     Restore(FileBackup),
+    /// Derives the backup of a later time from a backup, and restores the result into a scratch copy.
+    Rewind {
+        /// The last backup before `time`.
+        base: FileBackup,
+        /// The time of the new backup, in whole seconds.
+        time: Timestamp,
+    },
     /// Removes these backups from the repository.
     Forget(Vec<FileBackup>),
     /// Loads the dump that the requester of an operation uploads.

@@ -182,6 +182,8 @@ pub enum Feature {
     RestorePrecheck,
     /// An earlier version always names the bucket in the path.
     S3Addressing,
+    /// An earlier agent knows no script `rewind`.
+    ServiceRewind,
     /// An earlier agent serves no cache at a member's port.
     SharedCache,
     /// An earlier server chooses a singleton's successor without asking the peers.
@@ -210,6 +212,7 @@ impl Feature {
             Self::RegionalDefault => ([0, 3, 0], "the default `failure_domain: region`"),
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
+            Self::ServiceRewind => ([0, 3, 0], "the script `rewind`"),
             Self::SharedCache => ([0, 3, 0], "a service that serves a durable cache"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
             Self::StoreRecovery => ([0, 3, 0], "the recovery of the object store"),

@@ -124,6 +124,7 @@ impl Suite<'_> {
         self.succeed(OperationSpec::new(&RestoreService {
             service: service.clone(),
             backup: backup.id.clone(),
+            time: None,
             discard_current: false,
         }))
         .await;

@@ -131,6 +131,11 @@ pub(super) fn run_member_task(
                 key_version: task.passwords.active().number,
             })
         }
+        MemberAction::Rewind { base, time } => Some(FileBackup {
+            id: task_id.to_owned(),
+            time: *time,
+            ..base.clone()
+        }),
         MemberAction::Verify(backup) | MemberAction::Restore(backup) => {
             let is_damaged = world.damaged_file_backups.contains(&backup.id);
             require(!is_damaged, "restic dump failed")?;

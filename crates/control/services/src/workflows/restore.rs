@@ -17,10 +17,11 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::final_backups;
-use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_types::version::Feature;
 use dujiang_workflow::{Progress, Step};
+use jiff::{SignedDuration, Timestamp};
 
 use super::backup::{check_room, take_backup};
 use super::owner::Owner;
@@ -33,6 +34,7 @@ pub(super) const CLOSE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreStep {
+    Rewind,
     Verify,
     SaveCurrent,
     Restore,
@@ -46,6 +48,7 @@ impl Workflow for RestoreWorkflow {
     type State = ();
 
     const STEPS: &'static [Step<RestoreStep>] = &[
+        Step::new(RestoreStep::Rewind, "rewind").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::Verify, "verify").timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::SaveCurrent, CLOSED_STEPS[0]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RestoreStep::Restore, CLOSED_STEPS[1])
@@ -64,9 +67,16 @@ impl Workflow for RestoreWorkflow {
         caller: &Caller,
         params: &RestoreService,
     ) -> ApiResult<Admission> {
+        if params.backup.is_empty() == params.time.is_none() {
+            return Err(ApiError::invalid("name either a backup or a time"));
+        }
+        if let Some(time) = target_time(params) {
+            return admit_time(&ctx.cluster, params, time).await;
+        }
+
         let owner =
             task::require_script(&ctx.cluster, &params.service, DataScript::Restore).await?;
-        let (FileBackup { time, .. }, record) = find_backup(&ctx.cluster, &owner, &params.backup)?;
+        let (FileBackup { time, .. }, record) = find_backup(&ctx.cluster, &owner, params)?;
         if let Some(record) = record {
             ctx.cluster.check_feature(Feature::FinalBackupRestore)?;
             if !ctx.is_approval {
@@ -96,6 +106,7 @@ impl Workflow for RestoreWorkflow {
         (): &mut (),
     ) -> ApiResult<Progress> {
         match step {
+            RestoreStep::Rewind => rewind(ctx, params, operation).await,
             RestoreStep::Verify => verify(&ctx.cluster, params, operation).await,
             RestoreStep::SaveCurrent => save_current(ctx, params, operation).await,
             RestoreStep::Restore => restore(ctx, params, operation).await,
@@ -103,14 +114,86 @@ impl Workflow for RestoreWorkflow {
     }
 }
 
-/// The owner's backup with this ID, or else the final backup with this name, together with its record.
+/// The requested time in whole seconds.
+fn target_time(params: &RestoreService) -> Option<Timestamp> {
+    let time = params.time?;
+    Some(time - SignedDuration::from_nanos(time.subsec_nanosecond().into()))
+}
+
+async fn admit_time(
+    cluster: &Cluster,
+    params: &RestoreService,
+    time: Timestamp,
+) -> ApiResult<Admission> {
+    cluster.check_feature(Feature::ServiceRewind)?;
+    let owner = task::require_script(cluster, &params.service, DataScript::Rewind).await?;
+    if time > cluster.now() {
+        return Err(rejected(format!("{time} is in the future")));
+    }
+    base_backup(&owner, time)?;
+    check_room(&owner)?;
+
+    let name = owner.name();
+    Ok(Admission::new(if params.discard_current {
+        format!("replace the data of {name} by its data of {time}, and discard the current data")
+    } else {
+        format!("replace the data of {name} by its data of {time}")
+    }))
+}
+
+/// The newest backup that is not later than `time`.
+fn base_backup(owner: &Owner, time: Timestamp) -> ApiResult<FileBackup> {
+    let earlier = owner.backups().iter().filter(|backup| backup.time <= time);
+    earlier
+        .max_by_key(|backup| backup.time)
+        .cloned()
+        .ok_or_else(|| {
+            rejected(format!(
+                "{} has no backup before {time}; `dujiang service backups` lists its backups",
+                owner.name()
+            ))
+        })
+}
+
+/// Adds a backup of the requested time to the owner's backups, while the service still serves. The later steps restore
+/// that backup like any other.
+async fn rewind(
+    ctx: &mut Context,
+    params: &RestoreService,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let Some(time) = target_time(params) else {
+        return Ok(Progress::Done);
+    };
+    let cluster = &ctx.cluster.clone();
+    let mut owner = task::require_script(cluster, &params.service, DataScript::Rewind).await?;
+    let base = base_backup(&owner, time)?;
+    if base.time == time {
+        return Ok(Progress::Done);
+    }
+
+    let action = MemberAction::Rewind { base, time };
+    match task::poll(cluster, operation, &params.service, action).await? {
+        Outcome::Succeeded(outcome) => {
+            let backup = task::verified_backup(cluster, operation, outcome)?;
+            let backups = owner.backups_mut();
+            backups.insert(backups.partition_point(|other| other.time < time), backup);
+            owner.save(&mut ctx.txn)?;
+            Ok(Progress::Done)
+        }
+        unfinished => unfinished.progress(),
+    }
+}
+
+/// The owner's backup with the requested ID or time, or else the final backup with that name, together with its record.
 fn find_backup(
     cluster: &Cluster,
     owner: &Owner,
-    id: &str,
+    params: &RestoreService,
 ) -> ApiResult<(FileBackup, Option<Object<FinalBackupSpec>>)> {
+    let (id, time) = (params.backup.as_str(), target_time(params));
     let mut backups = owner.backups().iter();
-    if let Some(backup) = backups.find(|backup| backup.id == id) {
+    if let Some(backup) = backups.find(|backup| backup.id == id || Some(backup.time) == time) {
         return Ok((backup.clone(), None));
     }
 
@@ -182,7 +265,7 @@ async fn poll_script(
     action: fn(FileBackup) -> MemberAction,
 ) -> ApiResult<(Owner, Outcome)> {
     let owner = task::require_script(cluster, &params.service, DataScript::Restore).await?;
-    let (backup, record) = find_backup(cluster, &owner, &params.backup)?;
+    let (backup, record) = find_backup(cluster, &owner, params)?;
     let source_uid = record.map(|record| record.spec.uid);
 
     let outcome = task::poll_from(
@@ -227,7 +310,7 @@ async fn restore(
         .await?
     {
         let owner = task::require_script(cluster, id, DataScript::Restore).await?;
-        let (backup, record) = find_backup(cluster, &owner, &params.backup)?;
+        let (backup, record) = find_backup(cluster, &owner, params)?;
         let source_uid = record.map(|record| record.spec.uid);
         return replace_keys(ctx, cache, backup, source_uid, operation).await;
     }

@@ -44,7 +44,8 @@ pub(super) async fn require_script(
     let application = Box::new(cluster.require::<ApplicationSpec>(id.as_str()).await?);
     let members = application.spec.members.as_ref();
     let has_script = members.is_some_and(|members| !members.scripts.command(script).is_empty())
-        || application.spec.shares_cache() && script != DataScript::Import;
+        || application.spec.shares_cache()
+            && !matches!(script, DataScript::Import | DataScript::Rewind);
     let check_live = |metadata: &ObjectMeta| {
         if script == DataScript::Backup && awaits_final_backup(metadata) {
             return Ok(());
@@ -58,6 +59,11 @@ pub(super) async fn require_script(
     {
         cluster.check_feature(Feature::MemberBackup)?;
         check_live(&application.metadata)?;
+        if !has_script && script == DataScript::Rewind {
+            return Err(rejected(
+                "the members have no script `rewind`; restore a backup instead",
+            ));
+        }
         if !has_script {
             return Err(rejected(format!(
                 "{} has no scripts for backups; add `backup`, `verify` and `restore` to `members.scripts`",

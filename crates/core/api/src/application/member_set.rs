@@ -165,6 +165,9 @@ pub struct MemberScripts {
     /// Replaces the data by the backup on standard input.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restore: Vec<String>,
+    /// Turns the backup on standard input into the backup of a later time, which a line before that backup has in Unix seconds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rewind: Vec<String>,
     /// Loads the user's dump on standard input, and compares the result with the dump.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub import: Vec<String>,
@@ -178,6 +181,7 @@ pub enum DataScript {
     Backup,
     Verify,
     Restore,
+    Rewind,
     Import,
 }
 
@@ -188,6 +192,7 @@ impl MemberScripts {
             DataScript::Backup => &self.backup,
             DataScript::Verify => &self.verify,
             DataScript::Restore => &self.restore,
+            DataScript::Rewind => &self.rewind,
             DataScript::Import => &self.import,
         }
     }

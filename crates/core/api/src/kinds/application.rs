@@ -24,7 +24,7 @@ use crate::{AccessClass, Kind, Reference, ResourceSet};
 
 /// The size limit of an instance template as JSON. The template is passed in one environment variable, which Linux
 /// limits to 128 KiB.
-const TEMPLATE_BYTES_MAX: usize = 120 << 10;
+const TEMPLATE_BYTES_MAX: usize = 126 << 10;
 /// The longest name of an application outside the built-in scope. The limit leaves room in a DNS label for the scope's
 /// tag, and for the suffixes in the names of units and failovers.
 const NAME_LEN_MAX: usize = 32;
@@ -312,7 +312,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     errors.require(
         serde_json::json!(spec.template()).to_string().len() <= TEMPLATE_BYTES_MAX,
         "spec",
-        "args, env and files exceed 120 KiB; install larger programs on the hosts",
+        "args, env and files exceed 126 KiB; install larger programs on the hosts",
     );
 }
 

@@ -59,6 +59,11 @@ pub(super) fn validate_member_set(field: &str, members: &MemberSetSpec, errors: 
         &format!("{field}.scripts"),
         "must have all or none of `backup`, `verify` and `restore`",
     );
+    errors.require(
+        scripts.rewind.is_empty() || !scripts.backup.is_empty(),
+        &format!("{field}.scripts.rewind"),
+        "needs the scripts for backups",
+    );
 
     let field = format!("{field}.bindings");
     errors.length(&field, members.bindings.len(), 0..=BINDINGS_MAX);

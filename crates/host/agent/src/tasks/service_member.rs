@@ -11,8 +11,8 @@ use dujiang_pki::{AllowedPeers, Connector, Role};
 use dujiang_service::lock;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, empty};
-use tokio::process::ChildStdin;
+use tokio::io::{AsyncRead, AsyncReadExt as _, empty};
+use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::oneshot;
 
 use super::dumps;
@@ -37,6 +37,10 @@ pub(crate) async fn run(
     }
 }
 
+async fn is_intact(confirmed: oneshot::Receiver<()>) -> io::Result<()> {
+    confirmed.await.map_err(io::Error::other)
+}
+
 struct LocalMember<'a> {
     shared: &'a Shared,
     request: &'a MemberTask,
@@ -45,7 +49,10 @@ struct LocalMember<'a> {
 impl LocalMember<'_> {
     async fn execute(&self, task: &TaskHandle) -> Result<MemberOutcome, TaskError> {
         let summary = match &self.request.action {
-            MemberAction::BackUp => return Ok(Box::pin(self.back_up()).await?),
+            MemberAction::BackUp => return Ok(Box::pin(self.back_up(None)).await?),
+            MemberAction::Rewind { base, time } => {
+                return Ok(Box::pin(self.back_up(Some((base, *time)))).await?);
+            }
             MemberAction::Verify(backup) => self.read_backup(DataScript::Verify, backup).await?,
             MemberAction::Restore(backup) => self.read_backup(DataScript::Restore, backup).await?,
             MemberAction::Forget(backups) => {
@@ -113,6 +120,22 @@ impl LocalMember<'_> {
         run_script(tunnel, empty(), async { Ok(()) }, output).await
     }
 
+    /// Copies the backup of `time`, which the member derives from `base`, to `output`, and returns that backup's size in bytes.
+    async fn write_rewound(
+        &self,
+        base: &FileBackup,
+        time: Timestamp,
+        output: &mut ChildStdin,
+    ) -> io::Result<u64> {
+        let first_line = format!("{}\n", time.as_second());
+        self.with_content(base, |content, confirmed| async move {
+            let tunnel = self.start(DataScript::Rewind).await?;
+            let input = first_line.as_bytes().chain(content);
+            run_script(tunnel, input, is_intact(confirmed), output).await
+        })
+        .await
+    }
+
     async fn start(&self, script: DataScript) -> io::Result<Tunnel> {
         let members = AllowedPeers::roles(&[Role::Application]);
         let connector =
@@ -131,18 +154,24 @@ impl LocalMember<'_> {
         server.open(&connector, request).await
     }
 
-    /// Stores the output of the `backup` script, and keeps the snapshot only if the `verify` script can restore it.
-    async fn back_up(&self) -> io::Result<MemberOutcome> {
+    /// Stores the output of the `backup` script, or of the `rewind` script for a backup and a later time. Keeps the
+    /// snapshot only if the `verify` script can restore it.
+    async fn back_up(&self, rewind: Option<(&FileBackup, Timestamp)>) -> io::Result<MemberOutcome> {
         let key_version = self.request.passwords.active().number;
         let restic = self.restic(key_version).await?;
         restic.prepare().await?;
 
-        let time = Timestamp::now();
+        let time = rewind.map_or_else(Timestamp::now, |(_, time)| time);
         let mut bytes = 0;
         let count = &mut bytes;
         let id = restic
             .back_up(|mut input| async move {
-                *count = Box::pin(self.write_backup(&mut input)).await?;
+                *count = match rewind {
+                    Some((base, time)) => {
+                        Box::pin(self.write_rewound(base, time, &mut input)).await?
+                    }
+                    None => Box::pin(self.write_backup(&mut input)).await?,
+                };
                 Ok(())
             })
             .await?;
@@ -170,6 +199,18 @@ impl LocalMember<'_> {
 
     /// Passes a backup to a script, which sees the end of its input only if restic has found no damage.
     async fn read_backup(&self, script: DataScript, backup: &FileBackup) -> io::Result<String> {
+        self.with_content(backup, |content, confirmed| {
+            self.feed(script, content, is_intact(confirmed))
+        })
+        .await
+    }
+
+    /// Calls `read` with the content of a backup, and with the confirmation that restic has found no damage.
+    async fn with_content<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        backup: &FileBackup,
+        read: impl FnOnce(ChildStdout, oneshot::Receiver<()>) -> F,
+    ) -> io::Result<T> {
         let restic = self.restic(backup.key_version).await?;
         let (output_sender, output) = oneshot::channel();
         let (confirm, confirmed) = oneshot::channel();
@@ -187,15 +228,12 @@ impl LocalMember<'_> {
         };
         let feed = async {
             let output = output.await.map_err(io::Error::other)?;
-            self.feed(script, output, async {
-                confirmed.await.map_err(io::Error::other)
-            })
-            .await
+            Box::pin(read(output, confirmed)).await
         };
 
         // If restic fails, its message takes precedence over the missing confirmation.
-        let ((), summary) = tokio::try_join!(biased; dump, feed)?;
-        Ok(summary)
+        let ((), result) = tokio::try_join!(biased; dump, feed)?;
+        Ok(result)
     }
 
     /// Runs a script on `input`, and returns the script's summary.
@@ -209,7 +247,7 @@ impl LocalMember<'_> {
             return Box::pin(cache.load(script, input, confirmed)).await;
         }
 
-        // The sidecar shortens the output of every script except `backup`.
+        // The sidecar shortens the output of every script except `backup` and `rewind`.
         let mut summary = Vec::new();
         run_script(self.start(script).await?, input, confirmed, &mut summary).await?;
 

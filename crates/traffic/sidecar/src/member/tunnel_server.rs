@@ -251,7 +251,7 @@ async fn run(member: &Member, script: DataScript, mut tunnel: TlsStream<Socket>)
     };
     let respond = async {
         let send = async {
-            let limit = if script == DataScript::Backup {
+            let limit = if matches!(script, DataScript::Backup | DataScript::Rewind) {
                 u64::MAX
             } else {
                 SUMMARY_BYTES_MAX

@@ -268,6 +268,12 @@ async fn mariadb_is_maintained_and_restored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and the service engines"]
+async fn mariadb_is_restored_to_a_time() {
+    run_service_phases("mariadb", &["rewind", "move", "rewind"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and the service engines"]
 async fn mariadb_survives_faults() {
     run_service_phases(
         "mariadb",

@@ -87,14 +87,19 @@ enum Command {
     /// List a service's backups
     #[command(after_help = "Example:\n  dujiang service backups orders")]
     Backups(view::ViewArgs),
-    /// Replace a service's data by a backup; the backup is tested and the current data is backed up first
-    #[command(after_help = "Example:\n  dujiang service restore orders --backup 4f3c2a1b")]
+    /// Replace a service's data by a backup, or by the data of a point in time; the current data is backed up first
+    #[command(
+        after_help = "Examples:\n  dujiang service restore orders --backup 4f3c2a1b\n  dujiang service restore orders --time 2027-01-09T10:30:00+08:00"
+    )]
     Restore {
         #[command(flatten)]
         target: Target,
         /// The backup, as `dujiang service backups` lists it, or as `dujiang get finalbackups` does for a purged service
-        #[arg(long, value_name = "ID")]
-        backup: String,
+        #[arg(long, value_name = "ID", required_unless_present = "time")]
+        backup: Option<String>,
+        /// Keep the commits before this time, in whole seconds
+        #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = crate::argument_error::parse_timestamp)]
+        time: Option<jiff::Timestamp>,
         /// Do not back up the current data first, because that data is damaged
         #[arg(long)]
         discard_current: bool,
@@ -174,11 +179,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Restore {
             target,
             backup,
+            time,
             discard_current,
         } => {
             let params = RestoreService {
                 service: target.name.clone(),
-                backup: backup.clone(),
+                backup: backup.clone().unwrap_or_default(),
+                time: *time,
                 discard_current: *discard_current,
             };
             (OperationSpec::new(&params), target)
