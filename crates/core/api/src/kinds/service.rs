@@ -18,7 +18,7 @@ use crate::service::{Service, ServiceClassSpec, ServiceSpec, ServiceStatus};
 use crate::{AccessClass, Kind, Object, Reference, ResourceSet, config};
 
 /// The size limit of a class's files as JSON. The files must fit into the template of an application.
-const FILES_BYTES_MAX: usize = 122 << 10;
+const FILES_BYTES_MAX: usize = 123 << 10;
 const VERSIONS_MAX: usize = 32;
 const STATEMENT_BYTES_MAX: usize = 1_000;
 /// The largest memory limit in MiB, and the largest CPU limit in thousandths of a core, as for any application.
@@ -81,7 +81,7 @@ impl Kind for ServiceClassSpec {
         errors.require(
             json!(spec.files).to_string().len() <= FILES_BYTES_MAX,
             "spec.files",
-            "exceed 122 KiB; install larger programs on the hosts",
+            "exceed 123 KiB; install larger programs on the hosts",
         );
 
         let defaults = ServiceSpec::default().effective_parameters(spec);
