@@ -153,7 +153,7 @@ async fn recovery_needs_lost_hosts_and_an_approval() {
         ("repair-member", json!({"host": "a2"}), "no etcd member"),
         (
             "drill",
-            json!({"kind": "regions", "object": "a"}),
+            json!({"kind": "regions", "object": "r"}),
             "loses acknowledged writes",
         ),
     ] {

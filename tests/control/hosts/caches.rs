@@ -210,7 +210,7 @@ async fn resumed_cache_returns_to_its_data() {
         .await;
 
     let mut ordinary = application.clone();
-    ordinary["spec"]["cache"] = json!({"memory_mib": 8});
+    ordinary["spec"]["cache"] = json!({"memory_mib": 8, "durable": false});
     let refusal = problem(server.try_put(WEB, &ordinary).await).await;
     assert!(format!("{refusal:?}").contains("holds data"), "{refusal:?}");
 

@@ -84,6 +84,7 @@ pub(super) fn parameter(name: &str) -> Value {
     match name {
         "application" | "database" | "final_backup" | "into" | "object" | "only" | "pipeline"
         | "service" | "snapshot" | "source" | "unit" | "wave" => json!(NAME),
+        "services" => json!([NAME]),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
@@ -104,6 +105,7 @@ pub(super) fn parameter(name: &str) -> Value {
         | "omit_deleted_objects"
         | "replace"
         | "restore_deleted_objects"
+        | "restore_files"
         | "restore_volume"
         | "skip_bucket"
         | "skip_volume"
