@@ -84,7 +84,8 @@ impl Workflow for RestoreCacheWorkflow {
     type Step = RestoreStep;
     type State = ();
 
-    const STEPS: &'static [Step<RestoreStep>] = RestoreWorkflow::STEPS;
+    /// A cache has no log, and so no step `rewind`.
+    const STEPS: &'static [Step<RestoreStep>] = RestoreWorkflow::STEPS.split_at(1).1;
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = RestoreWorkflow::ACTION;
 
@@ -133,6 +134,7 @@ impl Workflow for RestoreCacheWorkflow {
         let source_uid = record.map(|record| record.spec.uid);
 
         match step {
+            RestoreStep::Rewind => Ok(Progress::Done),
             RestoreStep::Verify => verify(&ctx.cluster, cache, backup, source_uid, operation).await,
             RestoreStep::SaveCurrent => save_current(ctx, params, cache, operation).await,
             RestoreStep::Restore => replace_keys(ctx, cache, backup, source_uid, operation).await,
