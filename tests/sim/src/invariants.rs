@@ -132,7 +132,11 @@ impl World {
         let record = self.control.unit(unit);
         let claims = &record.status.claims;
         let is_regional = record.failure_domain() == FailureDomain::Region;
-        let commits_alone = is_regional && claims.iter().any(|claim| claim.set.required_acks == 0);
+        // The claim of a restored record counts the primary among its members, because that primary may have committed alone.
+        let commits_alone = is_regional
+            && claims.iter().any(|claim| {
+                claim.set.required_acks == 0 || claim.set.members.contains(&claim.primary)
+            });
         if record.spec.durability != Durability::Synchronous || commits_alone {
             return;
         }
@@ -377,8 +381,11 @@ impl World {
         }
 
         // A paused machine may finish an obsolete promotion; the database stays closed and its guard stops
-        // it.
-        if epoch < self.control.unit(at.unit).status.epoch {
+        // it. A restored record does not know the later epoch.
+        let mut acknowledged = self.checker.units[at.unit].acknowledger.keys();
+        if epoch < self.control.unit(at.unit).status.epoch
+            || acknowledged.any(|later| *later > epoch.0)
+        {
             return;
         }
         let Some((index, id)) = self.checker.units[at.unit].frontier else {

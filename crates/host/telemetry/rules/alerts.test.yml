@@ -52,10 +52,10 @@ tests:
   - name: degraded sync set of synchronous units only
     interval: 10s
     input_series:
-      - { series: 'dujiang_control_is_leader', values: "1x60" }
-      - { series: 'dujiang_control_unit_fully_replicated{unit="sync"}', values: "0x60" }
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x60" }
+      - { series: 'dujiang_control_unit_fully_replicated{dc="a",unit="sync"}', values: "0x60" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x60" }
-      - { series: 'dujiang_control_unit_fully_replicated{unit="async"}', values: "0x60" }
+      - { series: 'dujiang_control_unit_fully_replicated{dc="a",unit="async"}', values: "0x60" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="async"}', values: "0x60" }
     alert_rule_test:
       - eval_time: 5m
@@ -193,10 +193,10 @@ tests:
   - name: failover unavailable for synchronous units only
     interval: 10s
     input_series:
-      - { series: 'dujiang_control_is_leader', values: "1x66" }
-      - { series: 'dujiang_control_unit_failover_automatic{unit="sync"}', values: "1x6 0x60" }
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x66" }
+      - { series: 'dujiang_control_unit_failover_automatic{dc="a",unit="sync"}', values: "1x6 0x60" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x66" }
-      - { series: 'dujiang_control_unit_failover_automatic{unit="async"}', values: "0x66" }
+      - { series: 'dujiang_control_unit_failover_automatic{dc="a",unit="async"}', values: "0x66" }
       - { series: 'dujiang_control_unit_sync_replication_required{unit="async"}', values: "0x66" }
     alert_rule_test:
       - { eval_time: 2m, alertname: AutomaticFailoverUnavailable }

@@ -109,6 +109,15 @@ fn late_promotion_does_not_disturb_an_election() {
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
 }
 
+/// The store is restored after a primary has committed alone, and while a paused host has an obsolete promotion.
+#[test]
+fn restored_store_forgets_claims_and_epochs_safely() {
+    for seed in [2_027_010_929_083, 2_027_010_923_504] {
+        let outcome = run(seed, &Options::new(Scenario::Restored));
+        assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    }
+}
+
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn calm() {
