@@ -409,7 +409,10 @@ impl World {
         }
 
         let verdict = self.db(source).accepts(self.db(at));
-        self.agents[at.dc].set_mismatch(at.unit, verdict.err());
+        // An agent compares its WAL only with the history of a primary.
+        if verdict.is_ok() || self.db(source).is_primary() {
+            self.agents[at.dc].set_mismatch(at.unit, verdict.err());
+        }
         if let Err(mismatch) = verdict {
             self.log(Proc::Postgres(at), || {
                 format!("cannot follow {source}: {mismatch:?}")

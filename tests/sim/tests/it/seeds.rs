@@ -118,6 +118,13 @@ fn restored_store_forgets_claims_and_epochs_safely() {
     }
 }
 
+/// A thawed agent still follows the former home, which is now a standby with less WAL.
+#[test]
+fn standby_is_not_rewound_for_being_ahead_of_another() {
+    let outcome = run(2_027_010_922_517, &Options::new(Scenario::Restored));
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+}
+
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn calm() {

@@ -134,7 +134,10 @@ impl ReplicaDriver {
         let before = self.local.epoch_seen;
         self.local.epoch_seen = self.replica.state().epoch_seen;
         if self.local.epoch_seen > before {
-            // These flags referred to the previous upstream.
+            // These flags, and a comparison that still runs, referred to the previous upstream.
+            if let Some(comparison) = self.checking_upstream.take() {
+                comparison.abort();
+            }
             self.local.diverged = false;
             self.local.wal_removed = false;
         }
