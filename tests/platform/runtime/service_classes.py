@@ -310,6 +310,10 @@ class Import(unittest.TestCase):
 
 
 class Damage(unittest.TestCase):
+    def is_damaged(self) -> bool:
+        volume.inspect()
+        return os.path.exists(member.DAMAGE_FILE)
+
     def test_member_notices_a_damaged_file(self) -> None:
         self.enterContext(unittest.mock.patch("member.ADDRESSES", ["127.0.0.1", "127.0.0.2", "127.0.0.3"]))
         volume.create()
@@ -322,7 +326,7 @@ class Damage(unittest.TestCase):
             member.execute(connection, "INSERT INTO shop.`文档` VALUES (1, REPEAT('large value ', 10000))")
             member.execute(connection, "CREATE TABLE shop.small (id int PRIMARY KEY) ROW_FORMAT=COMPRESSED SELECT seq id FROM shop.seq_1_to_5000")
             member.execute(connection, "DELETE FROM shop.t WHERE id > 40000")
-        self.assertFalse(volume.inspect()["damaged"])
+        self.assertFalse(self.is_damaged())
 
         [document] = Path(server.DATA, "shop").glob("@*.ibd")
         table = Path(server.DATA, "shop/t.ibd")
@@ -343,7 +347,7 @@ class Damage(unittest.TestCase):
             if content:
                 path.write_bytes(content)
             with self.subTest(path=path, size=len(content or b"")):
-                self.assertTrue(volume.inspect()["damaged"])
+                self.assertTrue(self.is_damaged())
 
             volume.discard()
             os.rename("/volume/intact", server.DATA)

@@ -42,8 +42,12 @@ pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 /// Series that exist only with a change feed, whose scenario checks them.
 pub(super) const NEED_FEED: &[&str] = &["_change_feed_"];
 
-/// Series that exist only while a part of a unit fails.
-const NEED_FAULT: &[&str] = &["_unit_fault"];
+/// Series that exist only while a part of a unit, or an instance, fails.
+const NEED_FAULT: &[&str] = &["_unit_fault", "_crash_looping"];
+/// Series that exist only with a log exporter.
+const NEED_EXPORT: &[&str] = &["_logs_export_"];
+/// Series that exist only with a bucket, or with an application's files in a backup repository.
+const NEED_QUOTA: &[&str] = &["_bucket_used_", "_bucket_quota_", "_application_files_"];
 /// Series that exist only for a tenant's unit in the zone dev-test.
 const NEED_DEV_TEST: &[&str] = &["_unit_dev_test"];
 
@@ -176,6 +180,8 @@ async fn rules_match_real_metrics_and_fire() {
         NEED_UPGRADE,
         NEED_FEED,
         NEED_FAULT,
+        NEED_EXPORT,
+        NEED_QUOTA,
         NEED_DEV_TEST,
     ]
     .concat();
