@@ -1,6 +1,7 @@
 //! Lasting faults of gateways, instances and disks, and the three rules that the platform's remedies (restart, move,
 //! fail over) must keep under these faults.
 
+use dujiang_api::unit::Phase;
 use dujiang_api::unit::rpo::HostStats;
 use dujiang_types::liveness::{Activity, Liveness, Probe};
 use dujiang_unit::path::{HostPath, PartState};
@@ -147,8 +148,10 @@ impl World {
         }
 
         // No remedy is faster than the replay of the WAL that the new primary has received.
+        let phase = &self.control.unit(unit).status.phase;
+        let is_candidate = |dc: &Dc| !matches!(phase, Phase::Sealing { to } if *to != dc_id(*dc));
         let is_replaying = (0..DC_COUNT)
-            .filter(|dc| self.can_commit_in(*dc))
+            .filter(|dc| self.can_commit_in(*dc) && is_candidate(dc))
             .all(|dc| self.lags_in_replay(ReplicaId { dc, unit }));
         if is_replaying {
             self.parts.replaying_at[unit] = self.now;

@@ -492,11 +492,14 @@ fn cache_fault(view: &View) -> Option<Finding> {
     Some(Finding::degraded(Part::Cache, Remedy::Restart, message))
 }
 
-/// Chooses the target of a move that remedies a fault of `part`: a data center without that fault, preferably in the
-/// home's region. The error explains why the unit cannot move.
+/// Chooses the target of a move that remedies a fault of `part`: a data center without that fault, preferably one
+/// that keeps up with its replay, and then one in the home's region. The error explains why the unit cannot move.
 fn relocation_target(view: &View, part: Part) -> Result<DcId, RuleViolation> {
     let mut candidates: Vec<&DcId> = view.others().collect();
-    candidates.sort_by_key(|dc| !view.unit.status.is_in_home_region(dc));
+    candidates.sort_by_key(|dc| {
+        let is_behind = view.fresh(dc).is_some_and(has_replay_backlog);
+        (is_behind, !view.unit.status.is_in_home_region(dc))
+    });
 
     let mut first_obstacle = None;
     for dc in candidates {
@@ -508,6 +511,13 @@ fn relocation_target(view: &View, part: Part) -> Result<DcId, RuleViolation> {
     }
 
     Err(first_obstacle.unwrap_or_else(|| reject(Rule::TargetReady, "there is no other replica")))
+}
+
+/// Whether a standby would need seconds to replay its WAL before a promotion.
+fn has_replay_backlog(report: &ReplicaReport) -> bool {
+    const BACKLOG_BYTES: u64 = 16 << 20;
+    let positions = report.position.zip(report.replayed);
+    positions.is_some_and(|(end, replayed)| end.flushed.0 > replayed.0 + BACKLOG_BYTES)
 }
 
 /// Why a move to `to` would not remedy a fault of `part`, or is not allowed.

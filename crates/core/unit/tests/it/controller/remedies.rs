@@ -295,6 +295,15 @@ fn moves_only_after_the_restart_has_failed() {
 }
 
 #[test]
+fn moves_to_a_standby_that_keeps_up_with_its_replay() {
+    let mut harness = Harness::with_parts();
+    harness.replica("b").position.as_mut().unwrap().flushed.0 += GIB;
+    harness.host("a").instances = failed();
+    harness.advance(RESTART_MS, &[]);
+    harness.assert_enters(&Phase::Holding { to: dc("c") });
+}
+
+#[test]
 fn overload_and_bad_releases_raise_no_epoch() {
     let cases: [fn(&mut Harness); 4] = [
         |unit| unit.host("a").instances = PartState::NotReady,
