@@ -50,7 +50,8 @@ def events(path: str, size: int = -1) -> Iterator[tuple[int, int, bytes]]:
 
 
 def groups(path: str, size: int = -1) -> Iterator[Group]:
-    time, xid, own_table, parts = 0, None, b"", []
+    time, xid, own_table = 0, None, b""
+    parts: list[bytes] = []
     for event_time, kind, event in events(path, size):
         if kind == GTID:
             if parts:

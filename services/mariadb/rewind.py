@@ -55,7 +55,7 @@ def write_relay_log(logs: list[str], start: dict | None, until: int) -> dict:
             if has_token:
                 raise Refusal("The binary log does not reach that time yet; choose an earlier time")
 
-        if not (has_token and has_started):
+        if not (has_token and has_started and end):
             raise Refusal("The binary log of the writer does not reach back to the last backup before that time; restore a backup instead")
         position, size, is_after_start = end
         if not is_after_start:
