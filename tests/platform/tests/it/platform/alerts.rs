@@ -51,8 +51,8 @@ const NEED_QUOTA: &[&str] = &["_bucket_used_", "_bucket_quota_", "_application_f
 /// Series that exist only for a tenant's unit in the zone dev-test.
 const NEED_DEV_TEST: &[&str] = &["_unit_dev_test"];
 
-/// Series that exist only for an application with its own TLS certificate.
-const NEED_CERTIFICATE: &[&str] = &["_tls_certificate_"];
+/// Series that exist only for an application with its own TLS certificate, or an operator with a long-lived certificate.
+const NEED_CERTIFICATE: &[&str] = &["_tls_certificate_", "_operator_certificate_"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
