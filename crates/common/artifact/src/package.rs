@@ -212,12 +212,12 @@ pub fn validate(package: &Path) -> Result<(), ArtifactError> {
     .map_err(invalid)
 }
 
-/// Whether an untrusted package has an entry with the path `wanted`.
-pub fn contains(package: &Path, wanted: &str) -> Result<bool, ArtifactError> {
+/// Whether an untrusted package has an entry with any of the paths `wanted`.
+pub fn contains(package: &Path, wanted: &[&str]) -> Result<bool, ArtifactError> {
     let file = File::open(package).map_err(invalid)?;
     let mut is_found = false;
     visit(&file, |name, _| {
-        is_found = name == wanted;
+        is_found = wanted.iter().any(|path| name == *path);
         Ok(!is_found)
     })
     .map_err(invalid)?;

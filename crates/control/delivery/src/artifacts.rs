@@ -390,7 +390,8 @@ pub(crate) async fn receive_dependencies(
 /// Whether the uploaded source in `staging` is a project of Maven or Gradle. The run reports an upload that cannot be read.
 pub(crate) async fn is_java_project(staging: &TempDir) -> ApiResult<bool> {
     let source = staging.path().join(PACKAGE_FILE);
-    blocking(move || Ok(build_files().any(|name| contains(&source, name).unwrap_or(false)))).await
+    let names: Vec<&str> = build_files().collect();
+    blocking(move || Ok(contains(&source, &names).unwrap_or(false))).await
 }
 
 /// Fails if the disk that holds `dir` has less than the reserved space free. This keeps uploaded packages from filling
