@@ -2,14 +2,9 @@
 
 import member
 import schemas
+import session
 import settings
 from member import execute, query
-
-DEFINERS = """
-SELECT definer FROM information_schema.views
-UNION SELECT definer FROM information_schema.routines
-UNION SELECT definer FROM information_schema.triggers
-"""
 
 
 def account(user):
@@ -31,13 +26,9 @@ def main():
         [(digest,)] = query(connection, "SELECT PASSWORD(%s)", (password,))
         execute(connection, f"ALTER USER {account(user)} IDENTIFIED BY PASSWORD '{digest}' ACCOUNT UNLOCK")
 
-    definers = {definer for (definer,) in query(connection, DEFINERS)}
     for user in schemas.users(connection) - wanted.keys():
-        # A view, routine or trigger stops working without its definer, so a definer is only locked.
-        if f"{user}@%" in definers:
-            execute(connection, f"ALTER USER {account(user)} ACCOUNT LOCK")
-        else:
-            execute(connection, f"DROP USER {account(user)}")
+        schemas.retire(connection, user, "%")
+    session.remove_abandoned(connection)
 
     member.end_sessions(connection, keep=wanted)
     settings.check()

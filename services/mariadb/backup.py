@@ -109,7 +109,7 @@ def emit(record):
     print(json.dumps(record))
 
 
-def emit_rows(connection, table):
+def emit_rows(connection, table, emit, literal):
     columns, source = stored_columns(connection, table)
     insert = f"INSERT INTO {quote(table)} ({', '.join(name for name, _kind in columns)}) VALUES "
     row = ", ',', ".join(literal(name, kind) for name, kind in columns)
@@ -184,7 +184,12 @@ def backup():
     write(member.connect(), binlog.snapshot_position)
 
 
-def write(connection: pymysql.Connection, position_of: Callable[[pymysql.Connection], dict | None]) -> None:
+def write(
+    connection: pymysql.Connection,
+    position_of: Callable[[pymysql.Connection], dict | None],
+    emit: Callable[[dict], None] = emit,
+    literal: Callable[[str, str], str] = literal,
+) -> None:
     set_session(connection, DATA_SESSION)
     definitions = read_schemas(connection)
     execute(connection, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
@@ -209,7 +214,7 @@ def write(connection: pymysql.Connection, position_of: Callable[[pymysql.Connect
 
     for _before, tables, _after in each_schema():
         for table in tables:
-            emit_rows(connection, table)
+            emit_rows(connection, table, emit, literal)
             emit(measure(connection, table))
 
         for kind, name in query(connection, OBJECTS):

@@ -17,12 +17,14 @@ spec:
     - dump_import.py
     - dump_reader.py
     - election.py
+    - export.py
     - loading.py
     - member.py
     - metrics.py
     - rewind.py
     - schemas.py
     - server.py
+    - session.py
     - settings.py
     - start.py
     - status.py
@@ -67,6 +69,8 @@ spec:
       restore: [python3, backup.py, restore]
       rewind: [python3, rewind.py]
       import: [python3, dump_import.py]
+      export: [python3, export.py]
+      session: [python3, session.py]
     bindings:
       MYSQL_HOST: $(HOST)
       MYSQL_PORT: "3306"

@@ -34,13 +34,16 @@ SELECTS_DATABASE = re.compile(rb"(?:USE|ALTER DATABASE|CREATE DATABASE(?: IF NOT
 DATABASE_OPTION = re.compile(rb"\b(?:CHARACTER SET|CHARSET|COLLATE)[ =]+['`]?\w+['`]?", re.I)
 CREATE_PROGRAM = re.compile(rb"CREATE (?:OR REPLACE )?(?:DEFINER\S+ )?(?:PROCEDURE|FUNCTION|TRIGGER)\b", re.I)
 BARE_UTF8MB4 = re.compile(rb"(?P<bare>\b(?:CHARSET|CHARACTER SET) utf8mb4\b(?!\s+(?:COLLATE|BINARY)))|" + QUOTED, re.I | re.S)
-# Statements about the source server, its replication or its locks.
+# Statements about the source server, its accounts, its replication or its locks.
 SKIPPED = re.compile(
     rb"(?:UN)?LOCK TABLES|DROP DATABASE|ALTER TABLE " + NAME + rb" (?:DIS|EN)ABLE KEYS|CHANGE (?:MASTER|REPLICATION)"
-    rb"|SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos|@@SESSION\.SQL_LOG_BIN)",
+    rb"|SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos|@@SESSION\.SQL_LOG_BIN)"
+    rb"|(?:CREATE|ALTER|DROP) USER|GRANT |FLUSH PRIVILEGES",
     re.I,
 )
 ALLOWED = re.compile(rb"(?:SET|CREATE|DROP|ALTER|COMMIT|BEGIN|START TRANSACTION|(?:DO|SELECT) SETVAL)\b", re.I)
+# What a script that a person has written does besides. The number of rows then no longer follows from the text.
+CHANGES_ROWS = re.compile(rb"(?:INSERT|REPLACE|UPDATE|DELETE|TRUNCATE|CALL|RENAME)\b", re.I)
 CREATE_TABLE = re.compile(rb"CREATE (?:OR REPLACE )?TABLE (?:IF NOT EXISTS )?(" + NAME + rb")", re.I)
 # MariaDB's dumps contain the values of generated columns, which the server computes again.
 GENERATED_VALUE_IGNORED = 1906
@@ -149,6 +152,7 @@ class Loader(Pass):
         self.table_collations = defaultdict(Counter)
         # The rows of each schema and table according to the dump's text.
         self.expected = {}
+        self.is_countable = True
         execute(connection, "SET SESSION max_error_count = 65535")
 
     def load(self, statement):
@@ -177,6 +181,10 @@ class Loader(Pass):
             self.run(ADAPTED.sub(adapt, statement))
             if head[:3].upper() == b"SET":
                 self.follow_charset()
+        elif CHANGES_ROWS.match(head):
+            self.subject = repr(head[:80].decode(errors="replace"))
+            self.is_countable = False
+            self.run_unchanged(statement)
         else:
             raise Refusal(f"The dump has a statement that mysqldump does not write: {head[:40].decode(errors='replace')!r}")
 
@@ -235,17 +243,19 @@ class Loader(Pass):
         self.expected[self.schema, table] = self.expected.get((self.schema, table), 0) + rows
         if self.dump.may_have_changed(statement):
             self.check_binary_values(statement, table)
+        self.run_unchanged(statement)
 
+    def run_unchanged(self, statement: bytes) -> None:
         # A dump turns strict mode off, so the server only warns when it changes a value.
         execute(self.connection, "SET SESSION sql_notes = 1, note_verbosity = 'basic'")
         self.run(statement)
         warnings = self.connection.show_warnings()
         for _level, code, message in warnings:
             if code != GENERATED_VALUE_IGNORED:
-                raise Refusal(f"A value of table {table} cannot be stored unchanged: {message}")
+                raise Refusal(f"A value of {self.subject} cannot be stored unchanged: {message}")
 
         if len(warnings) == 65535:
-            raise Refusal(f"An INSERT into table {table} is too large to check; dump with --net-buffer-length=16384")
+            raise Refusal(f"An INSERT into {self.subject} is too large to check; dump with --net-buffer-length=16384")
 
 
 class Spool:
@@ -272,7 +282,7 @@ def survey_dump() -> Survey:
 
 
 def load_dump(targets):
-    """Returns the number of rows that the dump has for each table, and each schema's collation."""
+    """Returns the number of rows that the dump has for each table, if that is known, and each schema's collation."""
     with gzip.open(volume.SPOOL_FILE) as copy, loading.connect_as_owner() as connection:
         loader = Loader(connection, dump_reader.Dump(copy), targets)
         loader.read()
@@ -283,7 +293,7 @@ def load_dump(targets):
             loader.select(schema)
             loader.settle_collation()
             collations[schema] = database_collation(connection)
-        return loader.expected, collations
+        return loader.expected if loader.is_countable else None, collations
 
 
 def compare(expected):
@@ -337,7 +347,7 @@ def import_dump():
     database = close_empty_schemas(names)
     try:
         expected, collations = load_dump(targets)
-        compare(expected)
+        compare(expected or {})
     except (Refusal, pymysql.MySQLError):
         database.empty(names)
         database.open()
@@ -349,6 +359,9 @@ def import_dump():
         print(f"In {schema}, the collation is {collation}.")
     if survey.findings.different:
         print(f"Accepted differences: {differences.listed(survey.findings.different)}.")
+    if expected is None:
+        print("Ran all statements. Some of them change rows, so the row counts were not compared.")
+        return
     for (schema, table), rows in sorted(expected.items()):
         print(f"{schema}.{table}: {rows} rows" if len(names) > 1 else f"{table}: {rows} rows")
     print(f"Imported {len(expected)} tables with {sum(expected.values())} rows; all row counts match the dump.")

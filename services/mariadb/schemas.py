@@ -12,6 +12,11 @@ PRIVILEGES = (
     "SELECT, INSERT, UPDATE, DELETE, DELETE HISTORY, CREATE, DROP, ALTER, INDEX, REFERENCES, LOCK TABLES, "
     "CREATE TEMPORARY TABLES, CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EXECUTE, TRIGGER"
 )
+DEFINERS = """
+SELECT definer FROM information_schema.views
+UNION SELECT definer FROM information_schema.routines
+UNION SELECT definer FROM information_schema.triggers
+"""
 
 
 def stored_name(name: str) -> str:
@@ -38,10 +43,19 @@ def users(connection: pymysql.Connection) -> set[str]:
     return {user for (user,) in query(connection, "SELECT user FROM mysql.global_priv WHERE host = '%'")}
 
 
-def grant(name: str) -> str:
+def retire(connection: pymysql.Connection, user: str, host: str) -> None:
+    """Removes an account. A view, routine or trigger stops working without its definer, so a definer is only locked."""
+    account = f"{quote(user)}@{quote(host)}"
+    if (f"{user}@{host}",) in query(connection, DEFINERS):
+        execute(connection, f"ALTER USER {account} ACCOUNT LOCK")
+    else:
+        execute(connection, f"DROP USER IF EXISTS {account}")
+
+
+def grant(name: str, privileges: str = PRIVILEGES) -> str:
     # In GRANT, `_` is a wildcard.
     pattern = name.replace("_", r"\_")
-    return f"GRANT {PRIVILEGES} ON {quote(pattern)}.*"
+    return f"GRANT {privileges} ON {quote(pattern)}.*"
 
 
 def create(connection: pymysql.Connection, name: str, comment: str = "") -> None:

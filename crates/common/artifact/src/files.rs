@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
+use dujiang_api::application::instances::IMAGE_DIR;
 use dujiang_release::project::{NODE_DIR, PYTHON_DIR, Project};
 use dujiang_service::text_file;
 
@@ -55,19 +56,19 @@ pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), ArtifactError> 
 
 /// Lists the paths that go into the package, relative to `dir`.
 ///
-/// A project that declares neither `files` nor an image is packaged whole. Otherwise the package has the declared
-/// `files` and, unless the project has an image, the directories of installed dependencies.
+/// A project that has neither `files` nor its own runtime is packaged whole. Otherwise the package has the declared
+/// `files`, the mounted files and, without its own runtime, the directories of installed dependencies.
 pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, ArtifactError> {
-    if project.files.is_empty() && project.image.is_none() {
-        return expand(dir, children(dir)?);
-    }
-
     let mut roots = project.files.clone();
+    roots.extend(project.mounted().map(str::to_owned));
     for name in &roots {
         check_inside(dir, name)?;
     }
+    if project.files.is_empty() && !project.has_own_runtime() {
+        return expand(dir, children(dir)?);
+    }
 
-    if project.image.is_none() {
+    if !project.has_own_runtime() {
         let installed = DEPENDENCY_DIRS
             .iter()
             .filter(|name| dir.join(name).exists());
@@ -76,10 +77,10 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
     expand(dir, roots)
 }
 
-/// Whether the path `name` is in a directory where pip or npm installs dependencies.
+/// Whether the path `name` is in a directory where pip or npm installs dependencies, or in a root image.
 pub(crate) fn is_dependency(name: &str) -> bool {
     name.split_once('/')
-        .is_some_and(|(first, _)| DEPENDENCY_DIRS.contains(&first))
+        .is_some_and(|(first, _)| DEPENDENCY_DIRS.contains(&first) || first == IMAGE_DIR)
 }
 
 /// Expands the paths `pending`, which are relative to `dir`, into the regular files, symbolic links and empty

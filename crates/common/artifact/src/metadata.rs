@@ -34,13 +34,19 @@ const TESTS: &str = "tests/";
 /// The metadata entry with the SHA-256 of the release's dependency layer, in hexadecimal.
 pub(crate) const DEPENDENCIES_ENTRY: &str = "dependencies.sha256";
 
-/// A digest of the files in `dir` that a release takes as they are: the project's `files`, migrations, Procfile,
+/// A digest of the files in `dir` that a release takes as they are: the project's `files`, mounts, image, migrations, Procfile,
 /// OpenAPI document, and the packages of pip and npm.
 pub fn digest_of_inputs(dir: &Path, project: &Project) -> Result<String, ArtifactError> {
     let optional = OPENAPI_FILES
         .iter()
         .chain(&[PROCFILE, MIGRATIONS, PYTHON_DIR, NODE_DIR]);
     let mut roots = project.files.clone();
+    roots.extend(
+        project
+            .mounted()
+            .chain(project.image_path())
+            .map(str::to_owned),
+    );
     roots.extend(
         optional
             .filter(|name| dir.join(name).exists())
@@ -188,7 +194,7 @@ impl Metadata {
                 own.push((name.clone(), sha256_of_file(&dir.join(name))?));
             }
 
-            let inventory = libraries::inventory(dir, &packaged, project.image.is_some(), cache)?;
+            let inventory = libraries::inventory(dir, &packaged, project.has_image(), cache)?;
             Ok(cyclonedx::write(&inventory, &own))
         };
         files.insert(

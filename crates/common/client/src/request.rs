@@ -174,6 +174,15 @@ impl Request {
         })?)
     }
 
+    /// Sends the request, and switches its connection to `protocol`.
+    pub async fn upgrade(self, protocol: &str) -> Result<reqwest::Upgraded, Error> {
+        let request = self
+            .header("connection", "upgrade")
+            .header("upgrade", protocol);
+        let upgraded = Box::pin(request.execute(true)).await?.upgrade().await;
+        upgraded.map_err(|source| request.client.unreachable(source))
+    }
+
     /// Sends the request and reads the response as server-sent events.
     pub async fn events(self) -> Result<EventStream, Error> {
         Box::pin(self.execute(true)).await.map(EventStream::new)
@@ -352,7 +361,7 @@ impl Request {
                 text.inspect(|text| (self.client.on_warning)(text));
             }
 
-            if response.status().is_success() {
+            if response.status().is_success() || response.status().is_informational() {
                 Ok(response)
             } else {
                 Err(Error::from_response(response).await)

@@ -14,6 +14,7 @@ pub mod frames;
 mod lease;
 mod protocol;
 mod script;
+pub mod session;
 
 pub use client::{Destination, MemberClient};
 pub use lease::{LeaseClaim, LeaseGrant};

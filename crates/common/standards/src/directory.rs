@@ -237,7 +237,7 @@ fn is_nacos_archive(path: &str) -> bool {
 
 /// Reads the Nacos export at `path` as files of a project, named `NAME!/GROUP/DATA_ID`.
 pub fn read_nacos_export(path: &Path, name: &str) -> Result<Files, DirectoryError> {
-    let export = NacosExport::read(path).map_err(|error| DirectoryError::Export {
+    let export = NacosExport::read(path, None).map_err(|error| DirectoryError::Export {
         path: path.to_owned(),
         error,
     })?;

@@ -32,6 +32,7 @@ mod scheduled;
 pub mod scorecard;
 mod spring;
 mod sql;
+mod sql_rows;
 mod subject;
 mod timers;
 

@@ -1,4 +1,4 @@
-//! Reads the configuration documents that Nacos has exported, from a ZIP archive or from the unpacked directory.
+//! Reads the configuration documents that Nacos has exported, from a ZIP archive, from the unpacked directory, or from SQL.
 //!
 //! Every version of Nacos stores a document as the file `GROUP/DATA_ID`. The application of a document is in
 //! `.metadata.yml`, or in the older format's `.meta.yml`.
@@ -8,9 +8,11 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use dujiang_api::config::documents::{Texts, key};
+use dujiang_api::config::documents::{DEFAULT_GROUP, Texts, key};
 use dujiang_types::text::{self, TextError};
 use serde::Deserialize;
+
+use crate::sql_rows::{self, Row};
 
 const BYTES_MAX: usize = 16 << 20;
 const METADATA_FILE: &str = ".metadata.yml";
@@ -32,6 +34,14 @@ pub enum ExportError {
     Missing(String),
     #[error("the export has no documents; expected files such as DEFAULT_GROUP/orders.yaml")]
     Empty,
+    #[error(
+        "line {0} has a row of config_info that is not a list of plain values, with a column for each; dump the table with mysqldump"
+    )]
+    Row(usize),
+    #[error("the documents are in the namespaces [{0}]; choose one with --namespace")]
+    Namespace(String),
+    #[error("{0} is encrypted; export the documents from the console of Nacos")]
+    Encrypted(String),
 }
 
 #[derive(Deserialize)]
@@ -66,9 +76,18 @@ impl std::fmt::Debug for NacosExport {
 }
 
 impl NacosExport {
-    /// Reads the ZIP archive or the directory at `path`. Fails rather than leave out a document.
-    pub fn read(path: &Path) -> Result<Self, ExportError> {
+    /// Reads the ZIP archive, the directory or the `*.sql` file at `path`. Fails rather than leave out a document.
+    pub fn read(path: &Path, namespace: Option<&str>) -> Result<Self, ExportError> {
         let mut budget = BYTES_MAX;
+        if path
+            .extension()
+            .is_some_and(|extension| extension.eq_ignore_ascii_case("sql"))
+        {
+            let bytes = read_file(path, &mut budget)?;
+            let sql = text::decode(&bytes)
+                .map_err(|error| ExportError::Encoding("the file".to_owned(), error))?;
+            return Self::of_sql(&sql, namespace);
+        }
         if !path.is_dir() {
             let archive = read_file(path, &mut budget)?;
             return Self::of_files(
@@ -95,6 +114,47 @@ impl NacosExport {
         }
 
         Self::of_files(files)
+    }
+
+    /// Reads the rows that `sql` inserts into the table `config_info`. `namespace` is needed if they are in several.
+    pub fn of_sql(sql: &str, namespace: Option<&str>) -> Result<Self, ExportError> {
+        // Nacos 3 has renamed the default namespace.
+        let named = |id: &str| if id.is_empty() { "public" } else { id }.to_owned();
+        let mut namespaces = BTreeMap::<String, Vec<Row>>::new();
+        for row in sql_rows::read(sql, "config_info").map_err(ExportError::Row)? {
+            namespaces
+                .entry(named(row.get("tenant_id").map_or("", String::as_str)))
+                .or_default()
+                .push(row);
+        }
+
+        let ids = dujiang_types::validation::join(namespaces.keys());
+        let rows = match namespace {
+            _ if namespaces.is_empty() => return Err(ExportError::Empty),
+            Some(id) => namespaces.remove(&named(id)),
+            None if namespaces.len() == 1 => namespaces.into_values().next(),
+            None => None,
+        };
+
+        let mut export = Self::default();
+        for mut row in rows.ok_or(ExportError::Namespace(ids))? {
+            let mut take = |column| {
+                row.remove(column)
+                    .filter(|value: &String| !value.is_empty())
+            };
+            let group = take("group_id").unwrap_or_else(|| DEFAULT_GROUP.to_owned());
+            let name = key(&group, &take("data_id").ok_or(ExportError::Damaged)?);
+            if take("encrypted_data_key").is_some() {
+                return Err(ExportError::Encrypted(name));
+            }
+            export
+                .applications
+                .extend(take("app_name").map(|application| (name.clone(), application)));
+            export
+                .documents
+                .insert(name, take("content").unwrap_or_default());
+        }
+        Ok(export)
     }
 
     fn of_files(mut files: BTreeMap<String, Vec<u8>>) -> Result<Self, ExportError> {
@@ -275,5 +335,29 @@ mod tests {
             export(&[("G/a", b""), (METADATA_FILE, METADATA)]),
             Err(ExportError::Missing(_))
         ));
+    }
+
+    #[test]
+    fn rows_of_one_namespace_become_documents() {
+        let sql = "insert into config_info(data_id, group_id, content, app_name, tenant_id) values
+            ('a.yml', 'G', 'a: 1\\n', 'orders', ''), ('b.yml', NULL, 'b: 2', '', 'public'), ('a.yml', 'G', 'a: 3', NULL, 'prod');";
+
+        let export = NacosExport::of_sql(sql, Some("public")).unwrap();
+        let expected = [("DEFAULT_GROUP/b.yml", "b: 2"), ("G/a.yml", "a: 1\n")];
+        assert_eq!(
+            export.documents,
+            expected
+                .map(|(key, text)| (key.to_owned(), text.to_owned()))
+                .into()
+        );
+        assert_eq!(
+            export.applications,
+            [("G/a.yml".to_owned(), "orders".to_owned())].into()
+        );
+
+        for namespace in [None, Some("test")] {
+            let error = NacosExport::of_sql(sql, namespace).unwrap_err().to_string();
+            assert!(error.contains("[prod, public]"), "{error}");
+        }
     }
 }

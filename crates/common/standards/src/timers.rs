@@ -270,7 +270,7 @@ impl Application {
             // Kubernetes chooses a Pod's MAC address, so a generator must use the variables. The SDK has no numbers.
             has_safe_ids: spec.workload().connector() == Connector::Sdk
                 || spec.snowflake_workers > Some(DERIVED_WORKERS),
-            image: spec.image.clone(),
+            image: spec.image.clone().or(spec.root_image.clone()),
         })
     }
 

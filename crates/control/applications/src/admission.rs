@@ -21,6 +21,7 @@ use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_pki::ApplicationKeys;
 use dujiang_types::secret::ENCRYPTED_PREFIX;
+use dujiang_types::version::Feature;
 use dujiang_types::{AppId, Code};
 
 use crate::documents;
@@ -236,6 +237,10 @@ fn check_storage<K: BucketBacked>(
 
 /// Refuses the fields of an application that the platform cannot honor at present.
 fn check_platform_support(cluster: &Cluster, spec: &ApplicationSpec) -> ApiResult<()> {
+    if spec.template().needs_version_0_3() {
+        cluster.check_feature(Feature::SandboxContents)?;
+    }
+
     let cache = cluster.unguarded_snapshot();
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE);
     if spec.volume.is_some() && store.is_none_or(|store| store.spec.s3.is_some()) {

@@ -87,7 +87,7 @@ impl Command<'_> {
 
     /// Chooses a reporting host of the application to run the command, preferably the host of a unit's primary. Returns
     /// `None` if none of the application's hosts is reporting.
-    fn choose_host(&self, cluster: &Cluster) -> Option<HostId> {
+    pub(crate) fn choose_host(&self, cluster: &Cluster) -> Option<HostId> {
         let cache = cluster.unguarded_snapshot();
         let key = self.application.key();
         let home = cache

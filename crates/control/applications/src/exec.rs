@@ -10,7 +10,8 @@ use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::command::{
     CommandOutput, CommandResult, ExecCommand, RecoveryDrill, RunScheduled,
 };
-use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
+use dujiang_api::operation::session::OpenSession;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_assignment::TaskState;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::transaction;
@@ -20,7 +21,7 @@ use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, 
 use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
 use dujiang_service::routes;
-use dujiang_types::Code;
+use dujiang_types::{AppId, Code};
 use dujiang_workflow::{Progress, Step};
 use serde_json::from_value;
 
@@ -28,17 +29,68 @@ use crate::admission::{check_command, check_not_service};
 use crate::commands::{Command, STEP_TIMEOUT_S, require_active};
 use crate::keys::ApplicationCredentials;
 
-/// The maximum number of unfinished `exec` commands per application. A limit is needed because commands do not count
+/// The maximum number of unfinished `exec` commands and sessions per application. A limit is needed because commands do not count
 /// toward the quota.
 const CONCURRENT_MAX: usize = 4;
 /// The maximum size of an `exec` command line, including quotes and escapes. For a much larger request, the audit log
 /// would keep only a digest.
 const COMMAND_BYTES_MAX: usize = 4 << 10;
-const STEPS: &[Step<()>] = &[Step::new((), "run").timeout_s(STEP_TIMEOUT_S)];
+pub(crate) const STEPS: &[Step<()>] = &[Step::new((), "run").timeout_s(STEP_TIMEOUT_S)];
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::ApplicationsExec, routes!(get_command_output));
     all.add(Action::ApplicationsExec, routes!(cancel_command));
+}
+
+/// Checks the command in the parameter `field`, and returns it as text for approvers.
+pub(crate) fn check_command_line(field: &str, command: &[String]) -> ApiResult<String> {
+    let line = format!("{command:?}");
+    if command.first().is_none_or(String::is_empty)
+        || line.len() > COMMAND_BYTES_MAX
+        || command.concat().contains('\0')
+    {
+        return Err(ApiError::invalid(format!(
+            "{field}: must name a program, in at most 4 KiB and without NUL"
+        )));
+    }
+    crate::commands::check_no_secret(field, command).map(|()| line)
+}
+
+/// Checks that the caller may start one more command or session in the application `id`, and returns the application.
+pub(crate) async fn admit_access(
+    ctx: &mut Context,
+    caller: &Caller,
+    id: &AppId,
+    timeout_s: Option<u32>,
+) -> ApiResult<Application> {
+    if !(1..=TIMEOUT_S_MAX).contains(&timeout_s.unwrap_or(1)) {
+        return Err(ApiError::invalid(format!(
+            "params.timeout_s: must be between 1 and {TIMEOUT_S_MAX}"
+        )));
+    }
+
+    let application = require_active(&ctx.cluster, id).await?;
+    let name = application.name();
+    if !application.spec.workload().has_bindings() {
+        return Err(rejected(format!(
+            "{name} is built on the SDK, and has no bindings for other programs"
+        )));
+    }
+    if !caller.has_certificate() && !ctx.is_approval {
+        check_command(&application.spec)?;
+    }
+
+    let id = id.to_string();
+    let running = ctx.active(move |other| {
+        (other.spec.is::<ExecCommand>() || other.spec.is::<OpenSession>())
+            && other.spec.target.name == id
+    });
+    if running.len() >= CONCURRENT_MAX {
+        return Err(rejected(format!(
+            "{name} has {CONCURRENT_MAX} unfinished commands; wait for one, or cancel it"
+        )));
+    }
+    Ok(application)
 }
 
 pub(crate) struct ExecWorkflow;
@@ -58,43 +110,11 @@ impl Workflow for ExecWorkflow {
         caller: &Caller,
         params: &ExecCommand,
     ) -> ApiResult<Admission> {
-        let line = format!("{:?}", params.command);
-        if params.command.first().is_none_or(String::is_empty)
-            || line.len() > COMMAND_BYTES_MAX
-            || params.command.concat().contains('\0')
-        {
-            return Err(ApiError::invalid(
-                "params.command: must name a program, in at most 4 KiB and without NUL",
-            ));
-        }
-        crate::commands::check_no_secret("params.command", &params.command)?;
-        if !(1..=TIMEOUT_S_MAX).contains(&params.timeout_s.unwrap_or(1)) {
-            return Err(ApiError::invalid(format!(
-                "params.timeout_s: must be between 1 and {TIMEOUT_S_MAX}"
-            )));
-        }
-
-        let application = require_active(&ctx.cluster, &params.application).await?;
+        let line = check_command_line("params.command", &params.command)?;
+        let application = admit_access(ctx, caller, &params.application, params.timeout_s).await?;
         check_not_service(&application)?;
+
         let name = application.name();
-        if !application.spec.workload().has_bindings() {
-            return Err(rejected(format!(
-                "{name} is built on the SDK, and has no bindings for other programs"
-            )));
-        }
-        if !caller.has_certificate() && !ctx.is_approval {
-            check_command(&application.spec)?;
-        }
-
-        let target = params.target();
-        let running =
-            ctx.active(move |other| other.spec.is::<ExecCommand>() && other.spec.target == target);
-        if running.len() >= CONCURRENT_MAX {
-            return Err(rejected(format!(
-                "{name} has {CONCURRENT_MAX} unfinished commands; wait for one, or cancel it"
-            )));
-        }
-
         Ok(Admission::new(format!(
             "run {line} with the bindings of {name}"
         )))
@@ -253,7 +273,9 @@ async fn own_command(
     let operation = cluster.resources.get::<OperationSpec>(id).await?;
     let operation = operation
         .filter(|operation| {
-            operation.spec.is::<ExecCommand>() && operation.spec.target.name == application
+            let spec = &operation.spec;
+            (spec.is::<ExecCommand>() || spec.is::<OpenSession>())
+                && spec.target.name == application
         })
         .ok_or_else(|| ApiError::not_found("Operation", id))?;
 

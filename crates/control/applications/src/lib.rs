@@ -15,6 +15,7 @@ mod keys;
 mod restart;
 mod rollout;
 mod scheduler;
+mod session;
 mod singletons;
 
 pub use admission::{
@@ -42,11 +43,13 @@ pub fn register(extensions: &mut Extensions, credentials: ApplicationCredentials
     certificates::routes(&mut extensions.routes);
     handlers::routes(&mut extensions.routes);
     exec::routes(&mut extensions.routes);
+    dujiang_hosts::sessions::routes(&mut extensions.routes);
 
     extensions.workflows.register::<exec::ExecWorkflow>();
     extensions
         .workflows
         .register::<exec::ScheduledRunWorkflow>();
+    extensions.workflows.register::<session::SessionWorkflow>();
     extensions.workflows.register::<restart::RestartWorkflow>();
 
     extensions.controller(Settings::new("schedules"), |_| scheduler::Scheduler);

@@ -479,8 +479,29 @@ pub async fn from_agent(
         .extension::<Clients>()
         .agents
         .get(format!("https://{}{path}", host.agent_address()));
+    agent_response(request).await
+}
+
+/// Like [`from_agent`], for a request that switches the connection to `protocol`.
+pub async fn upgrade_to_agent(
+    cluster: &Cluster,
+    host: &HostSpec,
+    path: &str,
+    protocol: &str,
+) -> Result<reqwest::Upgraded, AgentError> {
+    let url = format!("https://{}{path}", host.agent_address());
+    let request = cluster.extension::<Clients>().agents.get(url);
+    let request = request
+        .header("connection", "upgrade")
+        .header("upgrade", protocol);
+
+    let upgraded = agent_response(request).await?.upgrade().await;
+    upgraded.map_err(AgentError::InvalidResponse)
+}
+
+async fn agent_response(request: reqwest::RequestBuilder) -> Result<reqwest::Response, AgentError> {
     let response = request.send().await.map_err(AgentError::Unreachable)?;
-    if response.status().is_success() {
+    if response.status().is_success() || response.status().is_informational() {
         return Ok(response);
     }
 

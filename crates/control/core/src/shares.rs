@@ -31,7 +31,7 @@ pub enum Activity {
     DiskImport,
     /// Polling a Git server because of a webhook.
     Webhook,
-    /// Relaying an interactive shell between a user and a machine.
+    /// Relaying an interactive shell between a user and a machine, or a connection of a session.
     Terminal,
     /// Answering a user's query of metrics, logs or alerts through a telemetry collector.
     TelemetryQuery,

@@ -17,6 +17,7 @@ pub mod placement;
 mod records;
 mod removal;
 mod reports;
+pub mod sessions;
 mod shared_documents;
 mod singletons;
 mod storage;

@@ -68,12 +68,16 @@ pub fn state(cluster: &Cluster, host: &HostId, id: &str) -> TaskState {
 /// The state of an operation's current task, as reported by the first of the task's hosts; `None` if the operation has
 /// no task.
 pub fn state_of(cluster: &Cluster, operation: &Operation) -> Option<TaskState> {
-    let cache = cluster.unguarded_snapshot();
-    let task = cache
-        .record(&records::operation_key(operation.id()))
-        .and_then(records::decode)?;
-
+    let task = current(cluster, operation)?;
     Some(state(cluster, task.hosts.first()?, &task.id))
+}
+
+/// An operation's current task.
+pub fn current(cluster: &Cluster, operation: &Operation) -> Option<Task> {
+    let cache = cluster.unguarded_snapshot();
+    cache
+        .record(&records::operation_key(operation.id()))
+        .and_then(records::decode)
 }
 
 /// Waits up to `limit` until a task has an outcome or progress, or is blocked. Returns its state then.

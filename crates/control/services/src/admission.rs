@@ -87,6 +87,10 @@ fn complete(
     if !class.spec.members.scripts.rewind.is_empty() {
         context.unguarded().check_feature(Feature::ServiceRewind)?;
     }
+    let scripts = &class.spec.members.scripts;
+    if !scripts.export.is_empty() || !scripts.session.is_empty() {
+        context.unguarded().check_feature(Feature::Sessions)?;
+    }
     if old.is_none() {
         check_class_backup(
             context,

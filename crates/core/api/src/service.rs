@@ -173,7 +173,7 @@ impl ServiceSpec {
             "command": class.command.first(),
             "args": class.command.get(1..),
             "env": env,
-            "files": class.files,
+            "files": crate::application::packed_files::pack(&class.files),
             "members": members,
             "memory_mib": self.memory_mib,
             "cpu_millis": self.cpu_millis,

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use dujiang_api::operation::command::CommandRequest;
 use dujiang_api::operation::drill::HostFault;
+use dujiang_api::operation::session::SessionRequest;
 use dujiang_api::unit::readiness::PreflightCheck;
 use dujiang_database::command::Command;
 use dujiang_database::import::DumpTask;
@@ -65,6 +66,8 @@ pub enum Work {
     Member(Box<MemberTask>),
     /// Runs a command with an application's bindings. Both its progress and its result are a `CommandOutput`.
     Command(Box<CommandRequest>),
+    /// Connects a user to a sandbox. Its progress is `true` while the user may connect, and its result is the exit code.
+    Session(Box<SessionRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
     Preflight(PreflightCheck),
     /// Makes the host cause a deliberate fault for a drill.
@@ -113,6 +116,7 @@ impl Work {
             // By then, the process ID may be that of another session.
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
             Self::Command(_)
+            | Self::Session(_)
             | Self::Volume(_)
             | Self::Member(_)
             | Self::Preflight(_)

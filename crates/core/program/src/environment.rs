@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::bindings::{
     BUCKET_REGION, CONFIG_FILE, OTLP_PORT, SECRETS_FILE, STANDBY_USER_SUFFIX,
 };
@@ -33,6 +34,15 @@ impl Ports {
             cache: 18_082,
             bucket: 18_084,
             services: services.iter().cloned().zip(18_100..18_200).collect(),
+        }
+    }
+
+    /// Like [`Self::fixed`], with the port that the template declares for its program.
+    pub fn of(template: &InstanceTemplate) -> Self {
+        let fixed = Self::fixed(&template.services);
+        Self {
+            program: template.ports.first().copied().unwrap_or(fixed.program),
+            ..fixed
         }
     }
 

@@ -78,7 +78,7 @@ pub struct BuildProgress {
     pub error: Option<String>,
     /// The release that the run created.
     pub release: Option<String>,
-    /// For a project with several applications, a digest of the code and settings of each Java application, by name.
+    /// For a project with several applications, a digest of the code and settings of each application that a build assembles, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fingerprints: BTreeMap<String, String>,
 }

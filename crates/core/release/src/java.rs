@@ -30,6 +30,8 @@ pub struct JavaSettings {
     pub opentelemetry: bool,
     /// The JAR or WAR to run, relative to the application's directory.
     pub archive: Option<String>,
+    /// Whether the program's own JDBC URL applies, with its schema and parameters. The platform then sets only the account.
+    pub keep_jdbc_url: bool,
 }
 
 /// The files of which any one makes a directory a project of Maven or Gradle.

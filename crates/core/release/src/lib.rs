@@ -5,6 +5,7 @@ pub mod applications;
 pub mod build;
 pub mod dora;
 pub mod drill;
+pub mod front_end;
 pub mod java;
 pub mod job;
 pub mod migrations;
@@ -16,6 +17,7 @@ pub mod procfile;
 pub mod project;
 pub mod release;
 pub mod rollout;
+pub mod root_image;
 
 /// Registers the kinds of delivery. Each kind comes after the kinds to which it refers.
 pub fn register(registry: &mut dujiang_api::Registry) {

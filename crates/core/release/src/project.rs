@@ -17,8 +17,10 @@ use dujiang_types::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use crate::front_end::FrontEnd;
 use crate::java::JavaSettings;
 use crate::procfile::{self, CommandLine, ProcessDefinition};
+use crate::root_image;
 
 /// The name of the file in which a project describes its application and its build steps.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
@@ -100,6 +102,12 @@ enum DefinitionError {
         "java: `archive`, `options` and `opentelemetry` apply only to the platform's own command; remove `command` and `image`, or these fields"
     )]
     UnusedJavaSettings,
+    #[error("only one of `image`, `root_image` and `static` can be set")]
+    SeveralRoots,
+    #[error(
+        "static.proxy: {word:?} is invalid; write a path prefix and the URL of a callee, as in {{ /api/: \"http://orders/\" }}"
+    )]
+    Proxy { word: String },
 }
 
 /// The content of `dujiang.yaml`. `docs/applications/dujiang-yaml.md` describes the fields.
@@ -113,6 +121,16 @@ pub struct Project {
     #[serde(default)]
     pub sdk: bool,
     pub image: Option<String>,
+    pub root_image: Option<String>,
+    pub workdir: Option<String>,
+    #[serde(rename = "static")]
+    pub front_end: Option<FrontEnd>,
+    #[serde(default)]
+    pub mounts: BTreeMap<String, String>,
+    #[serde(default)]
+    pub ports: Vec<u16>,
+    #[serde(default)]
+    aliases: BTreeMap<String, String>,
     pub build: Option<String>,
     #[serde(default)]
     command: CommandLine,
@@ -233,8 +251,10 @@ impl Project {
         let mut project = Self::parse(text)?;
         project.complete(procfile, false)?;
 
-        // Only a build can find the command of a Java application.
-        if project.needs_java_command() {
+        // Only a build can find the command of a Java application, an image or a front end.
+        if project.needs_assembly() && project.command.0.is_empty() && project.processes.is_empty()
+            || project.needs_java_command()
+        {
             return Err(ParseError::without_line(&DefinitionError::NoCommand));
         }
         Ok(project)
@@ -270,7 +290,38 @@ impl Project {
 
     /// Whether this is a Java application whose command the build derives from its JAR or WAR.
     pub fn needs_java_command(&self) -> bool {
-        self.java.is_some() && self.command.0.is_empty() && self.image.is_none()
+        self.java.is_some() && self.command.0.is_empty() && !self.has_own_runtime()
+    }
+
+    /// Whether a build derives files and fields from this project, so that it cannot run as it is.
+    pub fn needs_assembly(&self) -> bool {
+        self.needs_java_command() || self.root_image.is_some() || self.front_end.is_some()
+    }
+
+    /// Whether the program comes from an image or is nginx, so that its release needs no installed packages.
+    pub fn has_own_runtime(&self) -> bool {
+        self.has_image() || self.front_end.is_some()
+    }
+
+    /// Whether the program runs in an image, on Kubernetes or on the hosts.
+    pub fn has_image(&self) -> bool {
+        self.image.is_some() || self.root_image.is_some()
+    }
+
+    /// Whether the project declares a command that a build runs.
+    pub fn has_own_steps(&self) -> bool {
+        self.build.is_some() || !self.pipeline.steps.is_empty()
+    }
+
+    /// The files and directories of the project that are mounted into the sandbox.
+    pub fn mounted(&self) -> impl Iterator<Item = &str> {
+        let pages = self.front_end.iter().flat_map(|front_end| &front_end.dir);
+        self.mounts.values().chain(pages).map(String::as_str)
+    }
+
+    /// The file or directory of the project that holds `root_image`.
+    pub fn image_path(&self) -> Option<&str> {
+        root_image::path_of(self.root_image.as_deref()?)
     }
 
     /// Whether the application accepts requests.
@@ -311,7 +362,7 @@ impl Project {
                 &DefinitionError::UnusedJavaSettings,
             ));
         }
-        if has_no_command {
+        if has_no_command && !self.needs_assembly() {
             return Err(ParseError::without_line(&DefinitionError::NoCommand));
         }
         Ok(())
@@ -336,7 +387,7 @@ impl Project {
             image_digest,
         } = &self.pipeline;
         let reports = steps.iter().flat_map(|step| &step.junit);
-        let mut paths = self
+        let paths = self
             .files
             .iter()
             .chain(cache)
@@ -346,8 +397,26 @@ impl Project {
             .chain(image_digest)
             .chain(reports);
 
+        let mut paths = paths
+            .map(String::as_str)
+            .chain(self.mounted())
+            .chain(self.image_path());
         if let Some(path) = paths.find(|path| !is_inside(path)) {
-            return Err(DefinitionError::PathOutside { path: path.clone() });
+            return Err(DefinitionError::PathOutside {
+                path: path.to_owned(),
+            });
+        }
+
+        let roots = [
+            self.image.is_some(),
+            self.root_image.is_some(),
+            self.front_end.is_some(),
+        ];
+        if roots.iter().filter(|is_set| **is_set).count() > 1 {
+            return Err(DefinitionError::SeveralRoots);
+        }
+        if let Some(word) = self.front_end.as_ref().and_then(FrontEnd::invalid_word) {
+            return Err(DefinitionError::Proxy { word: word.clone() });
         }
 
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
@@ -384,6 +453,11 @@ impl Project {
             start_timeout_s: self.start_timeout_s,
             command: self.command.0.first().cloned().unwrap_or_default(),
             image: self.image.clone(),
+            root_image: self.root_image.clone(),
+            workdir: self.workdir.clone(),
+            mounts: self.mounts.clone(),
+            ports: self.ports.clone(),
+            aliases: self.aliases.clone(),
             args: self.command.0.iter().skip(1).cloned().collect(),
             env: self.env.clone(),
             probe: self.probe.clone(),
@@ -421,6 +495,7 @@ impl Project {
             // The template omits these fields if they have their defaults.
             json!({"volume": null, "start_timeout_s": null}),
             json!({"members": null, "uses": {}}),
+            json!({"root_image": null, "workdir": null, "mounts": {}, "ports": [], "aliases": {}}),
             json!({"snowflake_workers": self.snowflake_workers}),
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),

@@ -12,6 +12,9 @@ use crate::table::Grant;
 /// The header that marks a service call which is not meant for the callee's HTTP port. The value is `dubbo`, `tri` or
 /// [`PROTOCOL_LOOKUP`]. Gateways remove the header from the requests of external clients.
 pub const HEADER_PROTOCOL: &str = "dujiang-protocol";
+/// The header with the port at which a program has addressed its callee by name. Gateways remove the header from the
+/// requests of external clients.
+pub const HEADER_PORT: &str = "dujiang-port";
 /// The protocol of a `GET` of [`LOOKUP_PATH`], which the callee's sidecar answers with its program's Dubbo interfaces.
 pub const PROTOCOL_LOOKUP: &str = "lookup";
 /// The path of a lookup.

@@ -182,8 +182,12 @@ pub enum Feature {
     RestorePrecheck,
     /// An earlier version always names the bucket in the path.
     S3Addressing,
+    /// An earlier agent ignores these fields of a template.
+    SandboxContents,
     /// An earlier agent knows no script `rewind`.
     ServiceRewind,
+    /// An earlier agent cannot decode the task, or the scripts `export` and `session`.
+    Sessions,
     /// An earlier agent serves no cache at a member's port.
     SharedCache,
     /// An earlier server chooses a singleton's successor without asking the peers.
@@ -213,6 +217,8 @@ impl Feature {
             Self::RestorePrecheck => ([0, 3, 0], "`hooks.reconcile.precheck`"),
             Self::S3Addressing => ([0, 3, 0], "`s3.addressing`"),
             Self::ServiceRewind => ([0, 3, 0], "the script `rewind`"),
+            Self::SandboxContents => ([0, 3, 0], "`root_image`, `mounts`, `ports` or `aliases`"),
+            Self::Sessions => ([0, 3, 0], "a session with a sandbox"),
             Self::SharedCache => ([0, 3, 0], "a service that serves a durable cache"),
             Self::SingletonPromises => ([0, 3, 0], "a short singleton lease"),
             Self::StoreRecovery => ([0, 3, 0], "the recovery of the object store"),

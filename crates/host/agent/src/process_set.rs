@@ -146,6 +146,7 @@ impl ProcessSet {
                 database_clients: None,
                 settings_failure: None,
                 member,
+                dumped_at: None,
                 refused_writes: if process.revision > 0 {
                     read_refused_writes(&process.spec.record)
                 } else {

@@ -12,7 +12,9 @@ use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::{layout, lock};
 use dujiang_types::UnitId;
+use hyper::upgrade::OnUpgrade;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 
 use crate::control_plane::endpoint::ControlServers;
 use crate::drill::outages::Outages;
@@ -57,6 +59,8 @@ pub(crate) struct Shared {
     pub(crate) session: String,
     /// The one-off commands of the host's tasks, as the main loop has last prepared them.
     pub(crate) commands: Mutex<Preparations>,
+    /// Where each running session takes its connections, by the ID of its task.
+    pub(crate) sessions: Mutex<BTreeMap<String, mpsc::Sender<OnUpgrade>>>,
     pub(crate) builds: Arc<Builds>,
     /// Held by the running preflight check, until it has removed its copy.
     pub(crate) preflight: tokio::sync::Mutex<()>,
@@ -98,6 +102,7 @@ impl Shared {
             outages: Outages::default(),
             handles: Mutex::default(),
             commands: Mutex::default(),
+            sessions: Mutex::default(),
             caches: Arc::default(),
             leader_seen_ms: Arc::new(AtomicU64::new(boottime_ms())),
             versions: BTreeMap::from([(

@@ -96,6 +96,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         database_clients: None,
         settings_failure: None,
         refused_writes: Vec::new(),
+        dumped_at: None,
         member: None,
     }
 }

@@ -118,7 +118,7 @@ impl Workload {
         }
 
         let name = self.name.as_str();
-        let ports = Ports::fixed(&template.services);
+        let ports = Ports::of(template);
         let mut bindings = ports.environment(name, &self.token.0, POD_SETTINGS_DIR);
         bindings.insert("HOME".to_owned(), "/tmp".to_owned());
         if self.has_numbers() {

@@ -71,6 +71,32 @@ pub enum JavaError {
     AlteredDownload { url: String },
 }
 
+/// Why an image cannot become a directory.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ImageError {
+    #[error("cannot run {program}: {error}; install the packages skopeo and umoci")]
+    Start {
+        program: &'static str,
+        error: io::Error,
+    },
+    #[error("{program} reports: {stderr}")]
+    Failed {
+        program: &'static str,
+        stderr: String,
+    },
+    #[error(
+        "the image is for {found}, but this machine needs {needed}; ask for an image of that platform"
+    )]
+    Platform { found: String, needed: &'static str },
+    #[error("the image has neither ENTRYPOINT nor CMD; set `command`")]
+    NoCommand,
+    #[error("the image's configuration is invalid: {0}")]
+    Configuration(#[from] serde_json::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// Why a run, or one of its steps, failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -129,6 +155,10 @@ pub enum RunError {
     UnknownApplication { names: String },
     #[error(transparent)]
     Java(#[from] JavaError),
+    #[error("root_image: {0}")]
+    Image(#[from] ImageError),
+    #[error("static.dir: {dir} has no index.html; name the directory with the built pages")]
+    NoIndex { dir: String },
     #[error("{count} tests failed")]
     TestsFailed { count: u32 },
     #[error("{name}: {cause}")]

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_api::application::instances::search_path;
+use dujiang_api::application::instances::{IMAGE_DIR, search_path};
 use dujiang_artifact::{
-    BuildOutputs, Metadata, extract, pack, pack_layers, read_text, summarize_tests,
+    BuildOutputs, Metadata, digest_of_inputs, extract, pack, pack_layers, read_text, sha256,
+    summarize_tests,
 };
 use dujiang_release::applications;
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
@@ -29,12 +30,14 @@ use jiff::Timestamp;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
+use crate::assembly::{Assembly, module_dir, read_procfile};
 use crate::built_tree::BuiltTree;
 use crate::error::{JavaError, RunError};
-use crate::java::{Assembler, Assembly, gradle, jdk, maven, module_dir, read_procfile};
+use crate::image::Unpacker;
+use crate::java::{Assembler, gradle, jdk, maven};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
-use crate::{dependencies, git, step};
+use crate::{dependencies, front_end, git, image, step};
 
 /// The nice value of a pipeline run's processes, with which builds yield the CPU to databases and applications.
 const NICENESS: i32 = 10;
@@ -229,7 +232,7 @@ impl Run<'_> {
         // A step with `throwaway` tests one application, so each application must run the step itself.
         // An application with an image has skipped the installation of dependencies.
         if applications.len() > 1
-            && project.image.is_none()
+            && !project.has_image()
             && steps.iter().all(|step| !step.throwaway)
         {
             tree.packaged.insert(project.name.to_string());
@@ -254,7 +257,7 @@ impl Run<'_> {
             sbom: project.pipeline.sbom.as_ref().map(|path| dir.join(path)),
         };
 
-        let assembly = self.assembler().assemble(project)?;
+        let assembly = self.assemble(project)?;
         let metadata = self.step("standards", |run| {
             run.check_standards(&assembly, &dir, &mut outputs)
         })?;
@@ -272,20 +275,52 @@ impl Run<'_> {
             }
         })?;
 
-        if project.needs_java_command() {
+        if project.needs_assembly() {
             files::remove_dir(&dir.join(JAVA_DIR))?;
+            files::remove_dir(&dir.join(IMAGE_DIR))?;
         }
         Ok(())
     }
 
-    /// Reports which code each Java application of the project has, so that a deployment can skip unchanged applications.
+    fn assemble(&self, project: &Project) -> Result<Assembly, RunError> {
+        let dir = module_dir(&self.project_dir, project);
+        if let Some(settings) = &project.front_end {
+            return front_end::assemble(project, settings, &dir);
+        }
+        let Some(reference) = &project.root_image else {
+            return self.assembler().assemble(project);
+        };
+
+        let (home, scratch) = (self.work.join("home"), self.work.join("tmp"));
+        let login = home.join(".docker/config.json").display().to_string();
+        let home = home.display().to_string();
+        let unpacker = Unpacker {
+            dir: &dir,
+            scratch: &scratch,
+            variables: vec![("HOME", &home), ("REGISTRY_AUTH_FILE", &login)],
+        };
+        image::assemble(project, reference, &unpacker)
+    }
+
+    /// `None` if the project's files do not determine the application.
+    fn fingerprint(&self, project: &Project) -> Option<String> {
+        if project.needs_java_command() {
+            return self.assembler().fingerprint(project).ok();
+        }
+        if project.image_path().is_none() && project.front_end.is_none() {
+            return None;
+        }
+
+        let inputs = digest_of_inputs(&module_dir(&self.project_dir, project), project).ok()?;
+        let all = serde_json::json!([inputs, project.document, env!("CARGO_PKG_VERSION")]);
+        Some(sha256(all.to_string().as_bytes()))
+    }
+
+    /// Reports which code each application of the project has, so that a deployment can skip unchanged applications.
     fn record_fingerprints(&mut self, applications: &[Project]) {
-        for project in applications
-            .iter()
-            .filter(|project| project.is_derived && project.needs_java_command())
-        {
-            // An application without a fingerprint gets a run of its own, which reports the error.
-            if let Ok(fingerprint) = self.assembler().fingerprint(project) {
+        for project in applications.iter().filter(|project| project.is_derived) {
+            // An application without a fingerprint gets a run of its own, which reports any error.
+            if let Some(fingerprint) = self.fingerprint(project) {
                 self.progress
                     .fingerprints
                     .insert(project.name.to_string(), fingerprint);

@@ -12,9 +12,9 @@ use dujiang_commands::commands::{
     alerts, api, api_resources, app, app_token, approve, audit, billing, certificate, config,
     context, controllers, database_proxy, datacenter, delete, describe, disk_backup, drill,
     environment, evidence, flow, get, host, image, keys, login, logout, logs, machine, member,
-    move_unit, operation, operator, pipeline, platform, pool, query, reject, relay, release,
-    report, rollout, runner, sandbox, secret, service, sidecar, slo, snapshot, standards, status,
-    trace, traffic, undelete, unit, user, verify, version, volume, wait,
+    move_unit, operation, operator, pipeline, platform, pool, port_forward, query, reject, relay,
+    release, report, rollout, runner, sandbox, secret, service, sidecar, slo, snapshot, standards,
+    status, trace, traffic, undelete, unit, user, verify, version, volume, wait,
 };
 use dujiang_commands::context::{Context, Globals};
 use dujiang_commands::output::{self, Paint};
@@ -23,9 +23,9 @@ use dujiang_types::ids::NameError;
 use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
-    agent, apply, bucket_archive, control, db, diff, disk, doctor, down, gateway, guard, init,
-    join, mainframe, manifest, mount_volume, pass_fuse_device, s3_gateway, store, support_bundle,
-    telemetry, token, up, watchdog,
+    agent, apply, bucket_archive, control, db, diff, disk, doctor, down, enter_image, gateway,
+    guard, init, join, mainframe, manifest, mount_volume, pass_fuse_device, s3_gateway, store,
+    support_bundle, telemetry, token, up, watchdog,
 };
 
 const AFTER_HELP: &str = "\
@@ -118,6 +118,7 @@ register! {
         App => app,
         Config => config,
         Service => service,
+        PortForward => port_forward,
         Secret => secret,
         Certificate => certificate,
         Api => api,
@@ -188,6 +189,7 @@ register! {
         BucketArchive => bucket_archive,
         MountVolume => mount_volume,
         PassFuseDevice => pass_fuse_device,
+        EnterImage => enter_image,
         Watchdog => watchdog,
         Sidecar => sidecar,
         DatabaseProxy => database_proxy,

@@ -24,6 +24,7 @@ pub mod provision;
 pub mod psql;
 pub mod resources;
 pub mod scopes;
+mod session;
 pub mod table;
 pub mod terminal;
 pub mod token;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::context::Context;
 use crate::egress::{Egress, Endpoint};
 use crate::program::Launch;
-use crate::{bucket, cache, database, nacos, services};
+use crate::{bucket, cache, database, nacos, names, services};
 
 const POSTGRESQL_PORT: u16 = 5_432;
 const REDIS_PORT: u16 = 6_379;
@@ -38,7 +38,7 @@ impl Endpoints<'_> {
     pub(crate) fn open(&self, tasks: &mut JoinSet<()>) -> io::Result<Ports> {
         let context = self.context;
         let shares_ports = self.launch.is_some() && !self.network.is_private();
-        let mut ports = Ports::fixed(&self.template.services);
+        let mut ports = Ports::of(self.template);
         let bind = |port: &mut u16| {
             let listener = self.network.listen(if shares_ports { 0 } else { *port })?;
             *port = listener.local_addr()?.port();
@@ -59,6 +59,8 @@ impl Endpoints<'_> {
             tasks.spawn(Endpoint::new(&egress, service).serve(bind(port)?));
         }
 
+        names::redirect(self.network, self.template, &ports)?;
+
         // A member is a server, and may need the usual ports itself.
         let is_member = self.template.members.is_some();
         if !is_member {
@@ -74,7 +76,8 @@ impl Endpoints<'_> {
         }
         services::listen(context, self.template, self.network, has_usual_ports, tasks)?;
 
-        if shares_ports {
+        // A program with `ports` may ignore `PORT`.
+        if shares_ports && self.template.ports.is_empty() {
             drop(bind(&mut ports.program)?);
         }
         Ok(ports)

@@ -25,11 +25,13 @@ mod ingress;
 mod member;
 mod metrics;
 mod nacos;
+mod names;
 mod otlp;
 mod program;
 mod registrations;
 mod sandbox;
 mod services;
+mod session;
 
 use std::io;
 use std::net::SocketAddr;
@@ -67,6 +69,7 @@ use crate::program::pod_lease::PodLease;
 pub use crate::program::pod_lease::Singleton;
 pub use crate::program::{Launch, Sandbox};
 use crate::program::{LocalProgram, Program};
+use crate::session::{DumpKeeper, Sessions};
 
 /// The least time that the program gets between SIGTERM and SIGKILL at shutdown, even if draining its requests has used
 /// up the grace period.
@@ -169,7 +172,10 @@ async fn supervise(
     let number = sandbox::instance_number(launch)?;
     let machine = sandbox::machine(&context.name, number);
     let sandbox = match launch {
-        Some(launch) => sandbox::create(launch, template, setup.as_ref(), machine)?,
+        Some(launch) => {
+            let hosts = names::hosts(&context, template)?;
+            sandbox::create(launch, template, setup.as_ref(), machine, hosts)?
+        }
         None => None,
     };
     let network = sandbox
@@ -264,10 +270,16 @@ impl Start<'_> {
         let template = self.template;
         let mut invocation = self.invocation()?;
         if let Some(sandbox) = &sandbox {
-            invocation
-                .env
-                .entry("PATH".to_owned())
-                .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
+            let mut defaults = match template.root_image.as_ref().and(template.release.as_ref()) {
+                Some(release) => program::paths::image_variables(&release.dir(&launch.settings))?,
+                None => [(
+                    "PATH".to_owned(),
+                    search_path(&sandbox.path(&launch.workdir)),
+                )]
+                .into(),
+            };
+            defaults.append(&mut invocation.env);
+            invocation.env = defaults;
             if template.paths.is_some() {
                 for (name, value) in program::paths::READ_ONLY_DEFAULTS {
                     let variable = invocation.env.entry(name.to_owned());
@@ -296,8 +308,39 @@ impl Start<'_> {
             None => None,
         };
 
-        let program =
+        let mut sessions = Sessions {
+            sandbox: sandbox.as_ref().map_or_default(Arc::downgrade),
+            variables: invocation.env.clone(),
+            program: None,
+            member_addresses: member.as_deref().map(Member::client_addresses),
+        };
+        if template.command.is_empty() {
+            // The sandbox exists only for a session, and lasts until the agent stops this sidecar.
+            Arc::new(sessions).listen(self.endpoints);
+            self.endpoints.spawn(async move {
+                let _held = (bucket_mount, sandbox);
+                std::future::pending::<()>().await;
+            });
+            return Ok((None, None));
+        }
+
+        let has_sandbox = sandbox.is_some();
+        let mut program =
             LocalProgram::start(launch, sandbox, bucket_mount, &template.command, invocation)?;
+        if has_sandbox {
+            sessions.program = program.id().filter(|_| member.is_none());
+            let sessions = Arc::new(sessions);
+            sessions.listen(self.endpoints);
+
+            program.dumps = template.dumps_heap().then(|| DumpKeeper {
+                sessions,
+                dir: launch.settings.clone(),
+                memory_mib: template.memory_mib,
+            });
+            if let Some(dumps) = program.dumps.clone() {
+                self.endpoints.spawn(dumps.watch());
+            }
+        }
         Ok((Some(Program::Local(Box::new(program))), member))
     }
 
@@ -342,7 +385,11 @@ type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 /// Resolves when the program exits. Never resolves if the kubelet has started the program.
 async fn exited(program: Option<&mut Program>) -> io::Result<Option<ExitStatus>> {
     match program {
-        Some(program) => program.wait().await.map(Some),
+        Some(program) => {
+            let status = program.wait().await?;
+            program.save_dump(status).await;
+            Ok(Some(status))
+        }
         None => std::future::pending().await,
     }
 }

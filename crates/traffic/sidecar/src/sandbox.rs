@@ -1,11 +1,13 @@
 //! Prepares the sandbox of a program, with a working directory of its own.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::os::unix::fs::{chown, symlink};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 use dujiang_api::application::instances::{InstanceTemplate, UniqueNumbers};
+use dujiang_api::application::packed_files;
 use dujiang_api::storage::replicated_volume::MOUNT_PATH;
 use dujiang_program::machine::{InstanceNumber, NUMBER_VARIABLE};
 use dujiang_service::files;
@@ -53,6 +55,7 @@ pub(crate) fn create(
     template: &InstanceTemplate,
     member: Option<&MemberSetup>,
     machine: Machine,
+    mut hosts: Vec<(String, IpAddr)>,
 ) -> io::Result<Option<Sandbox>> {
     let Some(options) = &launch.sandbox else {
         if let Some(declared) = &template.paths {
@@ -67,7 +70,16 @@ pub(crate) fn create(
     let rules = read_policy(&policy)?;
     let read_only = match &template.paths {
         Some(declared) if rules.is_required || Support::of_host().has_namespaces => {
-            Some(paths::read_only_root(declared)?)
+            let mut root = paths::read_only_root(declared, template.image_workdir())?;
+            if let Some(release) = &template.release {
+                root.files = paths::mounts(template, &release.dir(&launch.settings))?;
+            }
+            Some(root)
+        }
+        _ if template.root_image.is_some() || !template.mounts.is_empty() => {
+            return Err(io::Error::other(
+                "`root_image` and `mounts` need a host whose agent runs as root",
+            ));
         }
         Some(declared) => {
             paths::create_in_place(declared, &launch.workdir, owner).map(|()| None)?
@@ -81,7 +93,7 @@ pub(crate) fn create(
     }
     // The command is the tenant's choice, so it can bring in only a program that is installed beside this one.
     let command = Path::new(&template.command);
-    if command.parent() == env::current_exe()?.parent() {
+    if template.root_image.is_none() && command.parent() == env::current_exe()?.parent() {
         mounts.extend(Mount::executable(command));
     }
 
@@ -89,6 +101,15 @@ pub(crate) fn create(
     let volume = member
         .map(|member| member.volume.files())
         .or_else(|| options.volume.clone());
+
+    hosts.splice(..0, member.map_or_default(MemberSetup::hosts));
+
+    let mut limits = Limits::of_instance(template.cpu_millis, template.memory_mib);
+    if template.dumps_heap() {
+        limits.disk_mib = limits
+            .disk_mib
+            .map(|mib| mib + template.memory_mib.unwrap_or_default());
+    }
 
     let mut dir = launch.workdir.clone().into_os_string();
     dir.push(".sandbox");
@@ -101,10 +122,10 @@ pub(crate) fn create(
         read_only,
         // A member has a stable name and address among its peers, and its files may carry its host name.
         machine: member.is_none().then_some(machine),
-        hosts: member.map_or_default(MemberSetup::hosts),
+        hosts,
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
-        limits: Limits::of_instance(template.cpu_millis, template.memory_mib),
+        limits,
         budget: Budget::from_env(),
         is_required: rules.is_required,
         refuses_scan: rules.refuses_scan,
@@ -127,7 +148,7 @@ fn fill_workdir(
 
     // The template's files are written before the release is linked, so that root never writes through a symbolic link
     // of the release.
-    for (path, text) in &template.files {
+    for (path, text) in &packed_files::unpack(&template.files)? {
         fs::create_dir_all(files::parent(&workdir.join(path)))?;
         fs::write(workdir.join(path), text)?;
     }

@@ -114,6 +114,9 @@ pub(super) fn parameter(name: &str) -> Value {
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),
         "sha256" => json!("0".repeat(64)),
+        "purpose" => json!({"port": 80}),
+        "access" => json!("read"),
+        "instance" => json!({}),
         "kind" => json!("units"),
         "profile" => json!("mlps3"),
         "backup" | "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason"

@@ -403,6 +403,7 @@ impl HostState {
                         database_clients: None,
                         settings_failure: None,
                         refused_writes: Vec::new(),
+                        dumped_at: None,
                         member: member.map(Box::new),
                     };
                     reports.insert(format!("{id}-{number}"), report);
@@ -492,6 +493,7 @@ impl HostState {
                     .insert(name.clone(), version.clone());
                 Ok(Value::Null)
             }
+            Work::Session(_) => Ok(json!(0)),
             Work::Fault(_) | Work::RepairMember => Ok(Value::Null),
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;

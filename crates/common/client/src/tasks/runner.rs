@@ -161,7 +161,7 @@ impl TaskRunner {
             let execution = run(executor, Arc::clone(work), task, self.dir.join(id));
 
             let (commands, id) = (self.commands.clone(), id.clone());
-            if matches!(**work, Work::Command(_)) {
+            if matches!(**work, Work::Command(_) | Work::Session(_)) {
                 commands.send_if_modified(|ids| ids.insert(id.clone()));
             }
             self.running.spawn(async move {

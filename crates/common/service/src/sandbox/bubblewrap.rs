@@ -6,6 +6,8 @@ use std::process::Command;
 use std::{env, fs, io};
 
 use super::host_files;
+use super::image::{EXECUTABLE, IMAGE_ROOT};
+use super::layout::below;
 use super::spec::{Mount, Spec};
 use crate::files;
 
@@ -46,18 +48,21 @@ impl HostFiles {
     }
 }
 
-/// A prepared directory that becomes a command's root, and already has the links of `host_files`.
+/// A prepared directory that becomes a command's root.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) dir: &'a Path,
     /// Whether the directory refuses writes by itself, and so must stay writable for the kernel.
     pub(super) is_writable: bool,
-    pub(super) host_files: &'a HostFiles,
+    /// The host's files, whose links the directory already has. `None` for an image.
+    pub(super) host_files: Option<&'a HostFiles>,
 }
 
 /// Adds to a bubblewrap command the options that every sandbox has: its own namespaces, few capabilities, and a
 /// read-only view of the [`host_files`] in `root` or in an empty directory. Then adds the `mounts`. The spec's hidden
-/// directories are empty wherever they would be visible. The caller adds the program.
+/// directories are empty wherever they would be visible. The caller adds the process namespace and the program.
+///
+/// The root of an image is placed at [`IMAGE_ROOT`] together with the `mounts`, beside the host's files.
 pub(super) fn add_options(
     command: &mut Command,
     spec: &Spec,
@@ -66,7 +71,6 @@ pub(super) fn add_options(
 ) {
     let machine = spec.machine.as_ref();
     command.args([
-        "--unshare-pid",
         "--unshare-ipc",
         "--unshare-cgroup",
         "--unshare-uts",
@@ -78,10 +82,15 @@ pub(super) fn add_options(
         command.args(["--cap-add", capability]);
     }
 
+    let is_image = root.is_some_and(|root| root.host_files.is_none());
+    let base = Path::new(if is_image { IMAGE_ROOT } else { "/" });
+    if let Some(root) = root {
+        command.arg("--bind").arg(root.dir).arg(base);
+    }
+
     let current;
-    let host_files = if let Some(root) = root {
-        command.arg("--bind").arg(root.dir).arg("/");
-        root.host_files
+    let host_files = if let Some(prepared) = root.and_then(|root| root.host_files) {
+        prepared
     } else {
         current = HostFiles::current();
         for link in &current.links {
@@ -95,14 +104,22 @@ pub(super) fn add_options(
     for mount in &host_files.mounts {
         add_mount(command, mount, &hidden);
     }
+    if is_image {
+        command.args(["--cap-add", "CAP_SYS_CHROOT", "--proc", "/proc"]);
+        let executable = env::current_exe().unwrap_or_default();
+        add_mount(command, &Mount::read_only(executable).at(EXECUTABLE), &[]);
+    }
 
-    command.args(["--proc", "/proc", "--dev", "/dev"]);
-    command.args(["--perms", "1777", "--tmpfs", "/dev/shm"]);
+    command.arg("--proc").arg(base.join("proc"));
+    command.arg("--dev").arg(base.join("dev"));
+    command.args(["--perms", "1777", "--tmpfs"]);
+    command.arg(base.join("dev/shm"));
     for mount in mounts {
-        add_mount(command, mount, &hidden);
+        let target = below(base, &mount.target);
+        add_mount(command, &mount.clone().at(target), &hidden);
     }
     if root.is_some_and(|root| !root.is_writable) {
-        command.args(["--remount-ro", "/"]);
+        command.arg("--remount-ro").arg(base);
     }
 }
 
@@ -134,7 +151,7 @@ pub(super) fn probe() -> io::Result<()> {
 
     let output = command
         .env_clear()
-        .arg("/bin/true")
+        .args(["--unshare-pid", "/bin/true"])
         .output()
         .map_err(|error| io::Error::other(format!("cannot run {PROGRAM}: {error}")))?;
     if output.status.success() {

@@ -400,6 +400,18 @@ impl Cgroup {
             .chain(others.map(Mount::read_only))
     }
 
+    /// The memory of the cgroup's processes that the kernel cannot reclaim, in bytes.
+    pub(super) fn anonymous_bytes(&self) -> Option<u64> {
+        let (directory, prefix) = match &self.0 {
+            Hierarchies::V1 { memory, .. } => (memory, "total_rss "),
+            Hierarchies::V2(all) => (all, "anon "),
+        };
+
+        let statistics = fs::read_to_string(directory.path.join("memory.stat")).ok()?;
+        let mut lines = statistics.lines();
+        lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+    }
+
     /// Whether the kernel has killed a process for lack of memory.
     pub fn has_oom_kill(&self) -> bool {
         let file = match &self.0 {

@@ -6,11 +6,14 @@
 //! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network, file systems) → bwrap (other namespaces, mounts, seccomp)
 //!   → setpriv (user) → env (environment) → prlimit → the program
 //! ```
+//!
+//! In an [`image`], `dujiang enter-image` takes the place of the last three tools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fmt::Write as _;
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,13 +30,14 @@ use super::cgroup::{Cgroup, TASKS_MAX};
 use super::disk::{self, DiskMonitor, Eviction};
 use super::egress::Egress;
 use super::fuse::Fuse;
+use super::image;
 use super::mount_namespace::MountNamespace;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
 use super::refusals::Refusals;
 use super::root::Root;
 use super::seccomp;
-use super::spec::{APP_DIR, Limits, Mount, NetworkMode, Spec};
+use super::spec::{APP_DIR, ImageRoot, Limits, Mount, NetworkMode, Spec};
 use super::volume::Volume;
 use crate::process::OutputRelay;
 use crate::{files, proc};
@@ -46,17 +50,20 @@ const ENV_INHERITED: &str = "DUJIANG_SANDBOX_ENV";
 /// 1. It closes the descriptors that the platform has inherited from its own parent. A POSIX shell could do this only
 ///    up to descriptor 9.
 /// 2. If `$1` is not empty, it opens the seccomp filters `$1.3` to `$1.5` as descriptors 3 to 5.
-/// 3. It joins the cgroups whose process files precede `--`.
+/// 3. If `$2` is not empty, it opens that process namespace as descriptor 6.
+/// 4. It joins the cgroups whose process files precede `--`.
 const PREPARE: &str = r#"
 for path in /proc/self/fd/*; do fd=${path##*/}; if ((fd > 2)); then exec {fd}>&-; fi; done
 if [ -n "$1" ]; then exec 3< "$1.3" 4< "$1.4" 5< "$1.5"; fi
-shift
+if [ -n "$2" ]; then exec 6< "$2"; fi
+shift 2
 while [ "$1" != -- ]; do echo 0 > "$1"; shift; done
 shift
 exec "$@""#;
 /// The system call filters, in the sandbox's directory. The extension of each file is its descriptor.
 const FILTER_FILE: &str = "seccomp";
 const FILTER_DESCRIPTORS: [&str; 3] = ["3", "4", "5"];
+const NAMESPACE_DESCRIPTOR: &str = "6";
 /// The program's PID in its namespace, after bubblewrap's init.
 const PROGRAM_PID: i32 = 2;
 
@@ -124,6 +131,17 @@ impl Support {
              bubblewrap, iproute2, nftables and a writable cgroup file system"
         ))
     }
+}
+
+/// How a further command enters a sandbox.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Entry<'a> {
+    /// The process namespace to join, from [`Sandbox::process_namespace`]. By default, the command gets its own.
+    pub namespace: Option<&'a File>,
+    /// Whether the standard input is a terminal, which becomes the command's controlling terminal.
+    pub has_terminal: bool,
+    /// Whether the command is one of the host's programs, also if the sandbox has an image.
+    pub is_tool: bool,
 }
 
 /// The sandbox of one program. Dropping it kills the processes in its cgroup, and removes its directory.
@@ -235,6 +253,7 @@ impl Sandbox {
                     .insert(Root::arrange(&spec, settings, &mounts)?)
                     .scratch();
                 mounts.push(scratch.clone());
+                mounts.extend_from_slice(&settings.files);
                 spec.mounts.push(scratch);
             }
             // This mount is the last, so that root creates no mount point among the program's own files.
@@ -341,7 +360,7 @@ impl Sandbox {
         };
 
         root.attach_volumes(namespace, &self.mounts, |program| {
-            self.command(program, &BTreeMap::new())
+            self.tool_command(program, &BTreeMap::new())
         })
     }
 
@@ -374,7 +393,7 @@ impl Sandbox {
 
     /// Sends the output of a [`Self::command`] through a pipe that the program's user owns. Drop the relay after its exit.
     pub fn relay_output(&self, command: &mut Command) -> io::Result<OutputRelay> {
-        let owner = geteuid().is_root().then_some(self.spec.uid);
+        let owner = self.owner();
         match self.root.as_ref().and_then(|root| root.refusals.clone()) {
             Some(refusals) => {
                 OutputRelay::attach_observed(command, owner, move |part| refusals.read_output(part))
@@ -450,39 +469,79 @@ impl Sandbox {
         program: impl AsRef<OsStr>,
         variables: &BTreeMap<String, String>,
     ) -> Command {
-        self.command_in(self.cgroup.as_deref(), program.as_ref(), variables)
+        self.enter(Entry::default(), program, variables)
+    }
+
+    /// Like [`Self::command`], as `entry` says.
+    pub fn enter(
+        &self,
+        entry: Entry<'_>,
+        program: impl AsRef<OsStr>,
+        variables: &BTreeMap<String, String>,
+    ) -> Command {
+        self.command_in(self.cgroup.as_deref(), entry, program.as_ref(), variables)
+    }
+
+    fn tool_command(&self, program: &OsStr, variables: &BTreeMap<String, String>) -> Command {
+        let entry = Entry {
+            is_tool: true,
+            ..Entry::default()
+        };
+        self.enter(entry, program, variables)
+    }
+
+    fn image(&self) -> Option<&ImageRoot> {
+        self.root
+            .as_ref()
+            .and(self.spec.read_only.as_ref())?
+            .image
+            .as_ref()
     }
 
     /// Like [`Self::command`], for a short script that observes the program. In a service, the script is outside the
     /// program's limits, because the script comes from an administrator.
     pub fn check_command(&self, program: &str, variables: &BTreeMap<String, String>) -> Command {
         let cgroup = self.checks.as_ref().or(self.cgroup.as_deref());
-        self.command_in(cgroup, program.as_ref(), variables)
+        self.command_in(cgroup, Entry::default(), program.as_ref(), variables)
     }
 
     fn command_in(
         &self,
         cgroup: Option<&Cgroup>,
+        entry: Entry<'_>,
         program: &OsStr,
         variables: &BTreeMap<String, String>,
     ) -> Command {
         let is_root = geteuid().is_root();
-        let mut command = self.privileged_command_in(cgroup, Path::new("/usr/bin/setpriv"));
-        if is_root {
-            let uid = self.spec.uid;
-            command.args([format!("--reuid={uid}"), format!("--regid={uid}")]);
-            command.args(["--clear-groups", "--inh-caps=-all"]);
+        let mut command = self.privileged_prefix(cgroup, entry);
+        if entry.has_terminal {
+            command.args(["/usr/bin/setsid", "--wait", "--ctty"]);
         }
-        // The parent-death signal is set again, because changing the user clears it.
-        command.arg("--pdeathsig=KILL");
 
         // Variables such as LD_PRELOAD must not affect the tools that run as root, and secrets must not be arguments, which
         // all users can read. Each therefore travels under another name, until `env` restores it.
         let mut assignments = "-i --".to_owned();
         for (index, (name, value)) in self.environment(variables).iter().enumerate() {
-            command.env(format!("V{index}"), format!("{name}={value}"));
-            let _ = write!(assignments, " ${{V{index}}}");
+            let carrier = image::carrier(index);
+            let _ = write!(assignments, " ${{{carrier}}}");
+            command.env(carrier, format!("{name}={value}"));
         }
+
+        let uid = self.spec.uid;
+        if let Some(image) = self.image().filter(|_| !entry.is_tool) {
+            command.args([image::EXECUTABLE, "enter-image", &format!("--uid={uid}")]);
+            command.arg("--workdir").arg(&image.workdir);
+            command.arg("--").arg(program);
+            return command;
+        }
+
+        command.arg("/usr/bin/setpriv");
+        if is_root {
+            command.args([format!("--reuid={uid}"), format!("--regid={uid}")]);
+            command.args(["--clear-groups", "--inh-caps=-all"]);
+        }
+        // The parent-death signal is set again, because changing the user clears it.
+        command.arg("--pdeathsig=KILL");
         command.args(["/usr/bin/env", "-S", &assignments]);
 
         command.args(["/usr/bin/prlimit", "--core=0"]);
@@ -515,7 +574,7 @@ impl Sandbox {
 
         let common = self.mounts.len();
         self.mounts.extend(fuse.engine_mounts);
-        let command = self.command(engine, variables);
+        let command = self.tool_command(engine.as_ref(), variables);
 
         self.mounts.truncate(common);
         self.mounts.push(Mount::writable(fuse.dir).at(target));
@@ -524,10 +583,13 @@ impl Sandbox {
 
     /// Like [`Self::command`], for a program of the platform that becomes the sandbox's user by itself. It has no environment.
     pub fn privileged_command(&self, program: &Path) -> Command {
-        self.privileged_command_in(self.cgroup.as_deref(), program)
+        let mut command = self.privileged_prefix(self.cgroup.as_deref(), Entry::default());
+        command.arg(program);
+        command
     }
 
-    fn privileged_command_in(&self, cgroup: Option<&Cgroup>, program: &Path) -> Command {
+    /// The tools that lead into the sandbox. The next argument is the first program there.
+    fn privileged_prefix(&self, cgroup: Option<&Cgroup>, entry: Entry<'_>) -> Command {
         let mut command = Command::new("/usr/bin/setpriv");
         command.env_clear().current_dir(&self.spec.workdir);
         command.args(["--pdeathsig=KILL", "--no-new-privs", "--"]);
@@ -538,6 +600,9 @@ impl Sandbox {
             .then(|| self.spec.dir.join(FILTER_FILE));
         command.args(["/bin/bash", "--norc", "-ec", PREPARE, "sandbox"]);
         command.arg(filter.unwrap_or_default());
+        command.arg(entry.namespace.map_or_default(|namespace| {
+            format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
+        }));
         command
             .args(cgroup.into_iter().flat_map(Cgroup::process_files))
             .arg("--");
@@ -565,16 +630,38 @@ impl Sandbox {
             for descriptor in FILTER_DESCRIPTORS {
                 command.args(["--add-seccomp-fd", descriptor]);
             }
-            let root = self.root.as_ref().map(Root::view);
-            bubblewrap::add_options(&mut command, &self.spec, root, &self.mounts);
-            command
-                .arg("--chdir")
-                .arg(self.path(&self.spec.workdir))
-                .arg("--");
+            match entry.namespace {
+                Some(_) => command.args(["--pidns", NAMESPACE_DESCRIPTOR]),
+                None => command.arg("--unshare-pid"),
+            };
+            self.add_view(&mut command, entry);
+            command.arg("--");
         }
 
-        command.arg(program);
         command
+    }
+
+    fn add_view(&self, command: &mut Command, entry: Entry<'_>) {
+        let (spec, root) = (&self.spec, self.root.as_ref());
+        let Some((root, settings)) = root
+            .zip(spec.read_only.as_ref())
+            .filter(|_| self.image().is_some())
+        else {
+            bubblewrap::add_options(command, spec, root.map(Root::view), &self.mounts);
+            command.arg("--chdir").arg(self.path(&spec.workdir));
+            return;
+        };
+
+        if entry.is_tool {
+            // The tenant's mounts may lie anywhere in an image, so they must not cover the host's files.
+            let mut mounts = vec![root.seeds()];
+            let of_platform = |mount: &&Mount| !settings.files.contains(mount);
+            mounts.extend(self.mounts.iter().filter(of_platform).cloned());
+            bubblewrap::add_options(command, spec, None, &mounts);
+        } else {
+            bubblewrap::add_options(command, spec, Some(root.view()), &self.mounts);
+        }
+        command.args(["--chdir", "/"]);
     }
 
     fn environment(&self, variables: &BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -602,26 +689,49 @@ impl Sandbox {
         all
     }
 
-    /// Sends SIGTERM to the program's main process. `child` is the PID of the spawned command.
-    pub fn terminate(&self, child: u32) {
-        let child = child.cast_signed();
+    /// The PID of the program's main process. `child` is the PID of the spawned command. `None` without namespaces.
+    fn main_process(&self, child: u32) -> Option<i32> {
         let is_program = |pid: &i32| {
             let status = procfs::process::Process::new(*pid).and_then(|process| process.status());
             status.is_ok_and(|status| status.nspid.unwrap_or_default().last() == Some(&PROGRAM_PID))
         };
 
-        // bubblewrap forwards no signals.
-        let program = if self.support.has_namespaces {
-            proc::descendants_of(child)
-                .unwrap_or_default()
-                .into_iter()
-                .find(is_program)
-        } else {
-            None
-        };
+        self.support.has_namespaces.then_some(())?;
+        let descendants = proc::descendants_of(child.cast_signed()).ok()?;
+        descendants.into_iter().find(is_program)
+    }
 
+    /// Opens the process namespace of the spawned command with the PID `child`. `None` on a host without namespaces.
+    pub fn process_namespace(&self, child: u32) -> io::Result<Option<File>> {
+        if !self.support.has_namespaces {
+            return Ok(None);
+        }
+
+        let gone = || io::Error::other("the program is not running");
+        let pid = self.main_process(child).ok_or_else(gone)?;
+        let namespace = File::open(format!("/proc/{pid}/ns/pid"))?;
+        // Another process may have taken the PID before the file was open.
+        (self.main_process(child) == Some(pid))
+            .then_some(Some(namespace))
+            .ok_or_else(gone)
+    }
+
+    /// The memory of the sandbox's processes that the kernel cannot reclaim, in bytes; `None` without a cgroup.
+    pub fn anonymous_bytes(&self) -> Option<u64> {
+        self.cgroup.as_ref()?.anonymous_bytes()
+    }
+
+    /// The user who must own a pipe or a terminal, so that the program can open it again; `None` unless this process is root.
+    pub fn owner(&self) -> Option<u32> {
+        geteuid().is_root().then_some(self.spec.uid)
+    }
+
+    /// Sends SIGTERM to the program's main process. `child` is the PID of the spawned command.
+    pub fn terminate(&self, child: u32) {
+        // bubblewrap forwards no signals.
+        let program = self.main_process(child).unwrap_or(child.cast_signed());
         // It fails only if the program has already exited.
-        let _ = kill(Pid::from_raw(program.unwrap_or(child)), Signal::SIGTERM);
+        let _ = kill(Pid::from_raw(program), Signal::SIGTERM);
     }
 }
 

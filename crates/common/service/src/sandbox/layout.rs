@@ -21,12 +21,12 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 
-use super::spec::{APP_DIR, Backing, ReadOnlyRoot, Spec, WritablePath};
+use super::spec::{APP_DIR, Backing, ImageRoot, ReadOnlyRoot, Spec, WritablePath};
 use crate::files;
 
 /// The path at which the program sees all its scratch space.
 pub(super) const SCRATCH_DIR: &str = "/.dujiang/scratch";
-const SEEDS_DIR: &str = "/.dujiang/seeds";
+pub(super) const SEEDS_DIR: &str = "/.dujiang/seeds";
 /// These directories exist on every server. A refused write below them is thus named more precisely.
 const USUAL_DIRS: [&str; 5] = ["/mnt", "/opt", "/srv", "/usr/local", "/var/lib"];
 /// The group may add names, so that [`super::refusals`] can see them. The sticky bit protects the existing names.
@@ -45,6 +45,15 @@ enum LayoutError {
         .path.display(), .obstacle.display()
     )]
     NoDirectory { path: PathBuf, obstacle: PathBuf },
+    #[error("mounts: {} overlaps {}; choose another path", .path.display(), .other.display())]
+    Overlap { path: PathBuf, other: PathBuf },
+    #[error(
+        "nothing can be mounted at {}, because {} is a file or a symbolic link; name a real directory, such as the link's target",
+        .path.display(), .obstacle.display()
+    )]
+    NoMountPoint { path: PathBuf, obstacle: PathBuf },
+    #[error("the release has no image; deploy it with `dujiang app deploy`")]
+    NoImage,
 }
 
 /// A writable path whose files are in a volume.
@@ -97,13 +106,24 @@ impl Layout {
         let release = spec.dir.join("release");
         fs::rename(&workdir, &release)?;
         files::create_private_dir(&workdir)?;
-        create_closed_dirs(&below(&layout.root, SEEDS_DIR))?;
         create_closed_dirs(&layout.scratch)?;
-        fs::rename(release, below(&layout.root, APP_DIR))?;
-        create_closed_dirs(&below(&layout.root, &settings.home))?;
-        for dir in USUAL_DIRS {
-            create_closed_dirs(&below(&layout.root, dir))?;
+        match &settings.image {
+            Some(image) => layout.place_image(&release, image, provided)?,
+            None => layout.place_release(&release)?,
         }
+        for dir in [Path::new(SEEDS_DIR), &settings.home] {
+            if !layout.is_real_dir(dir) {
+                layout.clear(dir)?;
+                create_closed_dirs(&below(&layout.root, dir))?;
+            }
+        }
+
+        let mut provided = provided.to_vec();
+        for file in &settings.files {
+            layout.add_mount_point(&file.target, &provided)?;
+            provided.push(&file.target);
+        }
+        let provided = &provided;
 
         let mut paths = Vec::new();
         for path in &settings.paths {
@@ -124,6 +144,9 @@ impl Layout {
         let mut outer: Option<&Path> = None;
         for writable in &paths {
             if outer.is_some_and(|outer| writable.path.starts_with(outer)) {
+                if writable.backing == Backing::Scratch && !writable.is_file {
+                    layout.add_nested_scratch(&writable.path)?;
+                }
                 continue;
             }
 
@@ -135,6 +158,78 @@ impl Layout {
 
         layout.seal(&layout.root)?;
         Ok(layout)
+    }
+
+    fn place_release(&self, release: &Path) -> io::Result<()> {
+        for dir in USUAL_DIRS {
+            create_closed_dirs(&below(&self.root, dir))?;
+        }
+        fs::rename(release, below(&self.root, APP_DIR))
+    }
+
+    fn place_image(&self, release: &Path, image: &ImageRoot, provided: &[&Path]) -> io::Result<()> {
+        let files = release.join(&image.dir);
+        if !fs::symlink_metadata(&files).is_ok_and(|metadata| metadata.is_dir()) {
+            return Err(io::Error::other(LayoutError::NoImage));
+        }
+        fs::rename(files, &self.root)?;
+
+        let reserved = image.reserved.iter().map(PathBuf::as_path);
+        reserved
+            .chain(provided.iter().copied())
+            .try_for_each(|path| self.clear(path))
+    }
+
+    /// The first of `path` and its ancestors that exists in the root, and is not a directory.
+    fn obstacle<'p>(&self, path: &'p Path) -> Option<&'p Path> {
+        let ancestors: Vec<&Path> = path.ancestors().collect();
+        ancestors.into_iter().rev().find(|ancestor| {
+            fs::symlink_metadata(below(&self.root, ancestor))
+                .is_ok_and(|metadata| !metadata.is_dir())
+        })
+    }
+
+    fn is_real_dir(&self, path: &Path) -> bool {
+        self.obstacle(path).is_none() && below(&self.root, path).is_dir()
+    }
+
+    /// Removes what the root has at `path`, so that no symbolic link can redirect a mount there.
+    fn clear(&self, path: &Path) -> io::Result<()> {
+        match self.obstacle(path) {
+            None => files::remove_dir(&below(&self.root, path)),
+            Some(file) if file == path => files::remove_file(&below(&self.root, path)),
+            Some(obstacle) => Err(io::Error::other(LayoutError::NoMountPoint {
+                path: path.to_owned(),
+                obstacle: obstacle.to_owned(),
+            })),
+        }
+    }
+
+    fn add_mount_point(&self, path: &Path, provided: &[&Path]) -> io::Result<()> {
+        // Only nginx reads its pages, so these may replace a directory of the host.
+        let is_pages =
+            |other: &Path| other == Path::new("/usr/share") && path.starts_with("/usr/share/nginx");
+        let overlaps =
+            |other: &&&Path| other.starts_with(path) || path.starts_with(other) && !is_pages(other);
+        if let Some(other) = provided.iter().find(overlaps) {
+            return Err(io::Error::other(LayoutError::Overlap {
+                path: path.to_owned(),
+                other: other.to_path_buf(),
+            }));
+        }
+
+        self.clear(path)?;
+        create_closed_dirs(&below(&self.root, files::parent(path)))
+    }
+
+    /// Creates a declared directory within a scratch directory. `check` has found no link on its way.
+    fn add_nested_scratch(&self, path: &Path) -> io::Result<()> {
+        let place = below(&self.scratch, path);
+        if !place.exists() {
+            create_closed_dirs(&place)?;
+            chown(&place, Some(self.uid), Some(self.uid))?;
+        }
+        Ok(())
     }
 
     fn check(&self, writable: &WritablePath, provided: &[&Path]) -> Result<(), LayoutError> {

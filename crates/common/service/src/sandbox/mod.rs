@@ -12,6 +12,7 @@ mod disk;
 mod egress;
 mod fuse;
 mod host_files;
+mod image;
 mod launcher;
 mod layout;
 mod mount_namespace;
@@ -31,11 +32,12 @@ pub use cgroup::Cgroup;
 pub use disk::Eviction;
 pub use fuse::pass_fuse_device;
 pub use host_files::is_visible;
-pub use launcher::{Sandbox, Support};
+pub use image::enter_image;
+pub use launcher::{Entry, Sandbox, Support};
 pub use network::Network;
 pub use policy::{read_isolation, read_policy};
 pub use refusals::read_refused_writes;
 pub use spec::{
-    APP_DIR, Backing, EPHEMERAL_STORAGE_MIB, Limits, Machine, Mount, NetworkMode, ReadOnlyRoot,
-    Spec, WritablePath,
+    APP_DIR, Backing, EPHEMERAL_STORAGE_MIB, ImageRoot, Limits, Machine, Mount, NetworkMode,
+    ReadOnlyRoot, Spec, WritablePath,
 };

@@ -3,6 +3,7 @@
 //! A socket stays in the namespace in which it was created. A thread therefore enters only for that one system call, and no
 //! proxy stands between the supervisor and the program.
 
+use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
@@ -11,6 +12,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use nix::sched::{CloneFlags, setns, unshare};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::spec::Machine;
@@ -19,6 +21,7 @@ const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
 /// The `ip` commands that set up the namespace's network. They make every address local, so a connection that no rule
 /// redirects is refused immediately.
 const INTERFACES: &str = "link set lo up\nroute add local default dev lo src 127.0.0.1\n";
+const FIRST_OPEN_PORT: &str = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
 const BACKLOG: u32 = 1_024;
 
 /// A handle to the network of a sandboxed program: a private network namespace or, by default, the host's network.
@@ -64,6 +67,10 @@ impl Network {
             own_address: machine.map(|machine| machine.address),
         })));
         network.configure("ip", "-batch", INTERFACES)?;
+        // A program from an image expects to listen on port 80, although it is not root here.
+        if let Err(error) = network.within(|| std::fs::write(FIRST_OPEN_PORT, "0")) {
+            tracing::debug!(%error, "the sandbox cannot listen below port 1024");
+        }
         if let Some(machine) = machine
             && let Err(error) = network.add_interface(machine)
         {
@@ -144,6 +151,27 @@ impl Network {
             return Err(io::Error::other(format!("{tool}: {}", cause.trim())));
         }
         written.unwrap_or(Ok(()))
+    }
+
+    /// Leads the program's connections to any port of each address to the given port of 127.0.0.1. The program can thus
+    /// listen on the same port as its callee.
+    pub fn redirect(&self, routes: &[(Ipv4Addr, u16)]) -> io::Result<()> {
+        let mut script = "add table ip callees\n\
+                          add chain ip callees output { type nat hook output priority -110; }\n"
+            .to_owned();
+        for (address, port) in routes {
+            let _ = writeln!(
+                script,
+                "add rule ip callees output ip daddr {address} ip protocol tcp redirect to :{port}"
+            );
+        }
+        self.configure("nft", "-f", &script)
+    }
+
+    /// The port to which the program has connected, if [`Self::redirect`] has led the connection to `stream`.
+    pub fn redirected_port(stream: &TcpStream) -> Option<u16> {
+        let original = SockRef::from(stream).original_dst_v4().ok()?.as_socket()?;
+        (original != stream.local_addr().ok()?).then_some(original.port())
     }
 
     /// Listens on a port of the program's 127.0.0.1. Needs a Tokio runtime.

@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{env, io, thread};
@@ -60,8 +61,10 @@ pub(super) struct Refusals {
     /// The overlay's upper layer.
     upper: File,
     mounted_at: SystemTime,
-    /// The release's files, on the host.
-    release: PathBuf,
+    /// The release's files, on the host. `None` if the root is an image.
+    release: Option<PathBuf>,
+    /// Whether a tool such as `jcmd` has tried its marker file in the working directory, before it used `/tmp`.
+    has_attach_file: AtomicBool,
     home: PathBuf,
     /// The file for [`read_refused_writes`], if an agent has started this process.
     list: Option<PathBuf>,
@@ -71,7 +74,7 @@ pub(super) struct Refusals {
 impl Refusals {
     /// Mounts the overlay on the directory `root`, which must have that name, in the current mount namespace. A thread
     /// watches the overlay until the result is dropped.
-    pub(super) fn mount(root: &Path, home: &Path) -> io::Result<Arc<Self>> {
+    pub(super) fn mount(root: &Path, home: &Path, has_release: bool) -> io::Result<Arc<Self>> {
         let dir = files::parent(root);
         let mut command = script(MOUNT);
         command.current_dir(dir);
@@ -87,7 +90,8 @@ impl Refusals {
         let refusals = Arc::new(Self {
             mounted_at: upper.metadata()?.modified()?,
             upper,
-            release: below(root, APP_DIR),
+            release: has_release.then(|| below(root, APP_DIR)),
+            has_attach_file: AtomicBool::default(),
             home: home.to_owned(),
             list: record.map(|record| record.with_extension(REFUSALS_EXTENSION)),
             found: Mutex::default(),
@@ -117,9 +121,10 @@ impl Refusals {
 
     /// Looks in a part of the program's output for files of the release that the program could not change.
     pub(super) fn read_output(&self, part: &[u8]) {
+        let Some(release) = &self.release else { return };
         let text = String::from_utf8_lossy(part);
         self.extend(|found| {
-            for path in release_errors::files_in(&text, &self.release) {
+            for path in release_errors::files_in(&text, release) {
                 self.add(&Path::new(APP_DIR).join(path), false, found);
             }
         });
@@ -161,7 +166,13 @@ impl Refusals {
             };
 
             let path = dir.join(entry.file_name());
-            if metadata.uid() != 0 {
+            if entry
+                .file_name()
+                .as_encoded_bytes()
+                .starts_with(b".attach_pid")
+            {
+                self.has_attach_file.store(true, Ordering::Relaxed);
+            } else if metadata.uid() != 0 {
                 has_own_entry = true;
                 // A socket or a link needs no space, and Python runs without its cache.
                 if (metadata.is_file() || metadata.is_dir()) && !path.ends_with("__pycache__") {
@@ -176,6 +187,8 @@ impl Refusals {
         // bubblewrap's mount points change that time too.
         if !has_own_entry
             && found.is_empty()
+            && self.release.is_some()
+            && !self.has_attach_file.load(Ordering::Relaxed)
             && (dir.starts_with(APP_DIR) || dir.starts_with(&self.home))
             && let Ok(metadata) = fs::metadata(&place)
             && metadata.modified().is_ok_and(|at| at > self.mounted_at)
@@ -188,6 +201,7 @@ impl Refusals {
         let relative =
             |base: &Path, sign| Some(Path::new(sign).join(path.strip_prefix(base).ok()?));
         let path = relative(Path::new(APP_DIR), ".")
+            .filter(|_| self.release.is_some())
             .or_else(|| relative(&self.home, "~"))
             .unwrap_or_else(|| path.to_owned());
 

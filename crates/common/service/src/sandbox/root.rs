@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use super::bubblewrap::{HostFiles, View};
-use super::layout::{Layout, SCRATCH_DIR, below, create_closed_dirs};
+use super::layout::{Layout, SCRATCH_DIR, SEEDS_DIR, below, create_closed_dirs};
 use super::mount_namespace::{MountNamespace, run, script};
 use super::refusals::Refusals;
 use super::spec::{Mount, ReadOnlyRoot, Spec};
@@ -53,8 +53,9 @@ exit 1"#;
 #[derive(Debug)]
 pub(super) struct Root {
     layout: Layout,
-    /// The host's files at the sandbox's creation. The program could have taken the name of a later addition.
-    host_files: HostFiles,
+    /// The host's files at the sandbox's creation. The program could have taken the name of a later addition. `None`
+    /// for an image.
+    host_files: Option<HostFiles>,
     /// `None` on a host without overlayfs, where the root is a plain read-only mount.
     pub(super) refusals: Option<Arc<Refusals>>,
 }
@@ -66,7 +67,12 @@ impl Root {
         settings: &ReadOnlyRoot,
         mounts: &[Mount],
     ) -> io::Result<Self> {
-        let host_files = HostFiles::current();
+        let is_image = settings.image.is_some();
+        let host_files = if is_image {
+            HostFiles::default()
+        } else {
+            HostFiles::current()
+        };
         let mounts = host_files.mounts.iter().chain(mounts);
         let mut provided: Vec<&Path> = mounts.map(|mount| mount.target.as_path()).collect();
         provided.extend(host_files.links.iter().map(|link| link.path.as_path()));
@@ -81,7 +87,7 @@ impl Root {
 
         Ok(Self {
             layout,
-            host_files,
+            host_files: (!is_image).then_some(host_files),
             refusals: None,
         })
     }
@@ -91,8 +97,13 @@ impl Root {
         View {
             dir: &self.layout.root,
             is_writable: self.refusals.is_some(),
-            host_files: &self.host_files,
+            host_files: self.host_files.as_ref(),
         }
+    }
+
+    /// The mount through which a program on the host's files sees the seeds of an image's volumes.
+    pub(super) fn seeds(&self) -> Mount {
+        Mount::read_only(below(&self.layout.root, SEEDS_DIR)).at(SEEDS_DIR)
     }
 
     /// The mount to which the disk limit must apply before [`Self::mount`] is called.
@@ -103,8 +114,9 @@ impl Root {
     /// Mounts the root and its scratch directories.
     pub(super) fn mount(&mut self, namespace: &MountNamespace, home: &Path) -> io::Result<()> {
         let layout = &self.layout;
+        let has_release = self.host_files.is_some();
         self.refusals = namespace.within(|| {
-            let refusals = Refusals::mount(&layout.root, home).inspect_err(|error| {
+            let refusals = Refusals::mount(&layout.root, home, has_release).inspect_err(|error| {
                 tracing::warn!(%error, "refused writes cannot be named on this host");
             });
 

@@ -78,6 +78,21 @@ pub struct ReadOnlyRoot {
     pub home: PathBuf,
     /// The writable paths. No path may lie within a path that is a file or has a volume, except an optional one.
     pub paths: Vec<WritablePath>,
+    /// Read-only files at paths that a tenant has chosen. The sandbox refuses one that overlaps another mount.
+    pub files: Vec<Mount>,
+    /// The image that takes the place of the host's files and of the working directory.
+    pub image: Option<ImageRoot>,
+}
+
+/// An unpacked OCI image, whose files are as untrusted as the program.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageRoot {
+    /// The name of the image's directory within the spec's working directory.
+    pub dir: PathBuf,
+    /// The program's working directory within the image.
+    pub workdir: PathBuf,
+    /// The paths at which the sandbox may get mounts after its creation. The image's own files there are dropped.
+    pub reserved: Vec<PathBuf>,
 }
 
 /// A directory or a file that a program can write. It starts with the files that the working directory has there.

@@ -65,6 +65,8 @@ impl Host {
             read_only: Some(ReadOnlyRoot {
                 home: "/home/app".into(),
                 paths: paths.iter().map(writable).collect(),
+                files: Vec::new(),
+                image: None,
             }),
             machine: Some(Machine {
                 name: "shop-7".to_owned(),

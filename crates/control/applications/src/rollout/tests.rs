@@ -98,6 +98,7 @@ impl Platform {
                     database_clients: None,
                     settings_failure: self.settings_failure.clone(),
                     refused_writes: Vec::new(),
+                    dumped_at: None,
                     member: None,
                     waiting: false,
                     failure: (self.command(set) == "crash")

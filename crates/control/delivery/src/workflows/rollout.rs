@@ -184,7 +184,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             return Ok(wait(operation, "", ctx.cluster.now()));
         }
 
-        match advance::<P>(ctx, params, step, progress, operation).await {
+        match Box::pin(advance::<P>(ctx, params, step, progress, operation)).await {
             // The engine would retry the step until its timeout.
             Err(error) if step >= RolloutStep::Finalize && error.0.status < 500 => {
                 operation.status.fail(

@@ -7,6 +7,7 @@ mod owner;
 mod recover;
 mod replace;
 mod restore;
+mod session;
 mod task;
 
 use dujiang_control_core::Extensions;
@@ -18,6 +19,7 @@ pub(crate) fn register(extensions: &mut Extensions) {
     workflows.register::<cache::BackupCacheWorkflow>();
     workflows.register::<cache::RestoreCacheWorkflow>();
     workflows.register::<import::ImportWorkflow>();
+    workflows.register::<session::SessionWorkflow>();
     workflows.register::<replace::ReplaceWorkflow>();
     workflows.register::<recover::RecoverWorkflow>();
 

@@ -312,7 +312,7 @@ pub(super) fn verified_backup(
 }
 
 /// Whether a member can commit. A member that is locked against applications counts, so that a restore can be repeated.
-fn can_run_scripts(application: &Application, member: &ObservedMember) -> bool {
+pub(super) fn can_run_scripts(application: &Application, member: &ObservedMember) -> bool {
     let single_writer = application
         .spec
         .members

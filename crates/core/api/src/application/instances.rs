@@ -38,6 +38,13 @@ pub const UPDATED: &str = "Updated";
 /// The environment variable in which an agent passes an [`InstanceTemplate`] to a sidecar, as JSON.
 pub const ENV_TEMPLATE: &str = "DUJIANG_TEMPLATE";
 
+/// The file to which a JVM writes its heap when the heap is exhausted. The host keeps that file beyond the restart.
+pub const HEAP_DUMP_PATH: &str = "/tmp/out-of-memory.hprof";
+/// The directory of a release with the files of its root image.
+pub const IMAGE_DIR: &str = ".image";
+/// The file of a release with the variables of its root image, as a JSON object.
+pub const IMAGE_VARIABLES_FILE: &str = ".image-variables.json";
+
 /// The fields of an application's spec whose change replaces its instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -46,6 +53,21 @@ pub struct InstanceTemplate {
     pub command: String,
     /// The container image; `None` for a process.
     pub image: Option<String>,
+    /// The OCI image in the release that is the root of the sandbox, instead of the host's files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root_image: Option<String>,
+    /// The working directory within `root_image`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<String>,
+    /// The files and directories of the release that the program sees, read-only, by their absolute path in the sandbox.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, String>,
+    /// The ports on which the program serves HTTP. The first is `PORT`; only callers in `services` reach the others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u16>,
+    /// Further host names, each for `localhost` or for a name in `services` or `uses`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub aliases: BTreeMap<String, String>,
     /// The release that provides the instances' files.
     pub release: Option<ReleaseRef>,
     /// The arguments of the command.
@@ -92,6 +114,26 @@ pub struct InstanceTemplate {
 }
 
 impl InstanceTemplate {
+    /// The working directory within the root image; `None` for a program that runs on the host's files.
+    pub fn image_workdir(&self) -> Option<&str> {
+        let workdir = self.workdir.as_deref().unwrap_or("/");
+        self.root_image.as_ref().map(|_| workdir)
+    }
+
+    /// Whether the template has a field that version 0.2 lacks.
+    pub fn needs_version_0_3(&self) -> bool {
+        self.root_image.is_some()
+            || !self.mounts.is_empty()
+            || !self.ports.is_empty()
+            || !self.aliases.is_empty()
+    }
+
+    /// Whether the program is a JVM that writes its heap to [`HEAP_DUMP_PATH`] when the heap is exhausted.
+    pub fn dumps_heap(&self) -> bool {
+        let mut words = self.args.iter().chain(self.env.values());
+        words.any(|word| word.contains(HEAP_DUMP_PATH))
+    }
+
     /// The time that a stopping process has to finish its work.
     pub fn grace_period(&self) -> Duration {
         Duration::from_secs(self.grace_period_s.unwrap_or(GRACE_PERIOD_S_DEFAULT).into())

@@ -171,6 +171,12 @@ pub struct MemberScripts {
     /// Loads the user's dump on standard input, and compares the result with the dump.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub import: Vec<String>,
+    /// Writes a dump for a user to standard output.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub export: Vec<String>,
+    /// Creates an account that lasts until standard input ends, and prints it as JSON. Its last argument is `read` or `write`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub session: Vec<String>,
 }
 
 /// A script that an agent runs for an operation, and that reads or writes a stream of data.

@@ -6,6 +6,7 @@ pub mod features;
 pub mod instances;
 pub mod member_set;
 pub mod numbers;
+pub mod packed_files;
 pub mod paths;
 pub mod process;
 pub mod relay;
@@ -53,6 +54,21 @@ pub struct ApplicationSpec {
     /// The container image in which the command runs on Kubernetes. Without one, it runs as a process on the hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The OCI image in the release that is the root of the sandbox, instead of the host's files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_image: Option<String>,
+    /// The working directory within `root_image`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<String>,
+    /// The files and directories of the release that the program sees, read-only, by their absolute path in the sandbox.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, String>,
+    /// The ports on which the program serves HTTP. The first is `PORT`; only callers in `services` reach the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u16>,
+    /// Further host names, each for `localhost` or for a name in `services` or `uses`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub aliases: BTreeMap<String, String>,
     /// The release that the application runs. Only a rollout sets this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseRef>,
@@ -501,6 +517,11 @@ impl ApplicationSpec {
             ..
         } = self.clone();
         InstanceTemplate {
+            root_image: self.root_image.clone(),
+            workdir: self.workdir.clone(),
+            mounts: self.mounts.clone(),
+            ports: self.ports.clone(),
+            aliases: self.aliases.clone(),
             bucket: self.bucket,
             volume: self.volume,
             paths: self.paths.clone(),

@@ -13,6 +13,8 @@ pub type Paths = BTreeMap<String, PathStorage>;
 pub const WORKDIR: &str = "/app";
 /// The home directory of a program in a sandbox with read-only files.
 pub const HOME: &str = "/home/app";
+/// The directory in which nginx looks for pages by default.
+pub const NGINX_PAGES: &str = "/usr/share/nginx/html";
 /// The most paths that an application can declare. Each path is a mount.
 pub const PATHS_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 200;
@@ -25,14 +27,16 @@ pub const USUAL_SCRATCH: &[&str] = &[
     "~/logs", "~/.cache", "~/.dubbo", "~/.gunicorn", "~/.java", "~/.npm", "~/.rocketmq_offsets", "~/nacos",
 ];
 
-/// The directories that the operating system or the platform provides. A path can neither contain one nor lie in one.
+/// The directories that every sandbox gets from the platform. A path can neither contain one nor lie in one.
 #[rustfmt::skip]
-const RESERVED: &[&str] = &[
-    "/bin", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc", "/sbin", "/sys",
+pub const RESERVED: &[&str] = &["/.dujiang", "/dev", "/proc", "/shared", "/sys", "/tmp", "/volume"];
+/// The further such directories of a sandbox without a root image.
+#[rustfmt::skip]
+const RESERVED_FOR_HOST: &[&str] = &[
+    "/bin", "/etc", "/lib", "/lib32", "/lib64", "/sbin",
     "/usr/bin", "/usr/include", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/sbin", "/usr/share",
     "/usr/local/bin", "/usr/local/include", "/usr/local/lib", "/usr/local/lib64", "/usr/local/libexec",
-    "/usr/local/sbin", "/usr/local/share",
-    "/.dujiang", "/dujiang", "/opt/dujiang", "/shared", "/tmp", "/volume",
+    "/usr/local/sbin", "/usr/local/share", "/dujiang", "/opt/dujiang",
 ];
 
 /// Where the files below a path are kept.
@@ -71,10 +75,15 @@ pub struct Location {
 impl Location {
     /// Resolves `text` against the working directory, or against the home directory if it starts with `~`.
     pub fn parse(text: &str) -> Result<Self, PathError> {
+        Self::parse_in(text, None)
+    }
+
+    /// Like [`Self::parse`], for a sandbox whose root is an image with the working directory `image_workdir`, if that is given.
+    pub fn parse_in(text: &str, image_workdir: Option<&str>) -> Result<Self, PathError> {
         let (base, rest) = match text.split_once('/').unwrap_or((text, "")) {
             ("", rest) => ("/", rest),
             ("~", rest) => (HOME, rest),
-            _ => (WORKDIR, text),
+            _ => (image_workdir.unwrap_or(WORKDIR), text),
         };
         let is_special = |character: char| character.is_control() || "$*?\\".contains(character);
         if !(1..=PATH_BYTES_MAX).contains(&text.len())
@@ -87,7 +96,8 @@ impl Location {
         let mut path = PathBuf::from(base);
         path.extend(rest.split('/').filter(|name| !matches!(*name, "" | ".")));
         let overlaps = |dir: &&&str| path.starts_with(dir) || Path::new(dir).starts_with(&path);
-        if let Some(dir) = RESERVED.iter().find(overlaps) {
+        let of_host = RESERVED_FOR_HOST.iter().filter(|_| image_workdir.is_none());
+        if let Some(dir) = of_host.chain(RESERVED).find(overlaps) {
             return Err(PathError::Reserved(dir));
         }
 
@@ -96,6 +106,27 @@ impl Location {
             is_file: has_file_name && !text.ends_with('/'),
             path,
         })
+    }
+}
+
+/// Resolves a key of `mounts`. Without an image, a mount can also replace nginx's pages, or add a directory to `/etc`.
+/// A name in `/etc` must have no dot, because root reads files such as `ld.so.preload` while it starts the program.
+pub fn mount_target(text: &str, image_workdir: Option<&str>) -> Result<PathBuf, PathError> {
+    let error = match Location::parse_in(text, image_workdir) {
+        Ok(location) => return Ok(location.path),
+        Err(error) => error,
+    };
+
+    let path = Location::parse_in(text, Some(WORKDIR))?.path;
+    let in_etc = path
+        .strip_prefix("/etc")
+        .ok()
+        .and_then(|rest| rest.iter().next());
+    let is_setting = in_etc.is_some_and(|name| !name.as_encoded_bytes().contains(&b'.'));
+    if image_workdir.is_none() && (is_setting || path == Path::new(NGINX_PAGES)) {
+        Ok(path)
+    } else {
+        Err(error)
     }
 }
 

@@ -124,6 +124,7 @@ impl Kind for ApplicationSpec {
         validate_resources(spec, others, errors);
         validate_cache(spec, old, errors);
         super::stateful::validate(spec, old, errors);
+        super::sandbox::validate(spec, errors);
         crate::application::numbers::validate(spec, old, errors);
         super::members::validate(new, old, errors);
         super::published_port::validate(new, old, others, errors);
@@ -369,7 +370,10 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
         errors.require(
             dc.spec.kubernetes.is_some(),
             "spec.image",
-            format!("{} has no Kubernetes cluster", dc.name()),
+            format!(
+                "{} has no Kubernetes cluster; `root_image` in dujiang.yaml runs an image without one",
+                dc.name()
+            ),
         );
     }
 }

@@ -6,6 +6,7 @@ mod host;
 mod members;
 mod processes;
 mod published_port;
+mod sandbox;
 mod service;
 mod settings;
 mod stateful;

@@ -11,14 +11,13 @@ use super::application::validate_name;
 use super::members::validate_member_set;
 use super::settings::validate_time_zone;
 use crate::application::ApplicationSpec;
+use crate::application::packed_files;
 use crate::application::process::START_TIMEOUT_S_MAX;
 use crate::datacenter::DataCenterSpec;
 use crate::resource::Empty;
 use crate::service::{Service, ServiceClassSpec, ServiceSpec, ServiceStatus};
 use crate::{AccessClass, Kind, Object, Reference, ResourceSet, config};
 
-/// The size limit of a class's files as JSON. The files must fit into the template of an application.
-const FILES_BYTES_MAX: usize = 123 << 10;
 const VERSIONS_MAX: usize = 32;
 const STATEMENT_BYTES_MAX: usize = 1_000;
 /// The largest memory limit in MiB, and the largest CPU limit in thousandths of a core, as for any application.
@@ -79,9 +78,11 @@ impl Kind for ServiceClassSpec {
             errors.length(field, text.len(), 1..=STATEMENT_BYTES_MAX);
         }
         errors.require(
-            json!(spec.files).to_string().len() <= FILES_BYTES_MAX,
+            json!(spec.files).to_string().len() <= packed_files::BYTES_MAX
+                && json!(packed_files::pack(&spec.files)).to_string().len()
+                    <= packed_files::STORED_BYTES_MAX,
             "spec.files",
-            "exceed 123 KiB; install larger programs on the hosts",
+            "exceed 256 KiB, or 92 KiB after compression; install larger programs on the hosts",
         );
 
         let defaults = ServiceSpec::default().effective_parameters(spec);

@@ -60,10 +60,11 @@ fn validate_paths(spec: &ApplicationSpec, paths: &Paths, errors: &mut FieldError
         "does not apply to an application on the SDK",
     );
 
+    let template = spec.template();
     let mut located = Vec::new();
     for (text, &storage) in paths.iter().take(PATHS_MAX) {
         let field = format!("spec.paths[{text:?}]");
-        match Location::parse(text) {
+        match Location::parse_in(text, template.image_workdir()) {
             Ok(location) => {
                 validate_storage(spec, text, &location, storage, &field, errors);
                 located.push((text, location, storage, field));
@@ -109,7 +110,9 @@ fn validate_storage(
 
     // A volume's directory is filled only once, so later releases would run the first release's code.
     errors.require(
-        storage == PathStorage::Scratch || location.path != Path::new(WORKDIR),
+        storage == PathStorage::Scratch
+            || spec.root_image.is_some()
+            || location.path != Path::new(WORKDIR),
         field,
         "the whole working directory can only be scratch space; name the directories with lasting files, such as ./uploads",
     );

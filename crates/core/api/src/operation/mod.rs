@@ -3,6 +3,7 @@
 pub mod command;
 pub mod cutover;
 pub mod drill;
+pub mod session;
 pub mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -195,6 +195,10 @@ pub struct InstanceReport {
     /// The paths at which the program has tried to write, although its files are read-only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_writes: Vec<String>,
+    /// When the host last saved the dump of a JVM of the instance's application that ran out of memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub dumped_at: Option<jiff::Timestamp>,
     /// What the sidecar of a member has answered to the last probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Box<MemberReport>>,
@@ -242,6 +246,7 @@ impl InstanceReport {
             database_clients: None,
             settings_failure: None,
             refused_writes: Vec::new(),
+            dumped_at: None,
             member: None,
         }
     }

@@ -9,7 +9,7 @@ pub(crate) mod dependencies;
 mod dmz_gateway;
 mod kubernetes;
 mod pod_leases;
-mod processes;
+pub(crate) mod processes;
 pub(crate) mod reconciler;
 pub(crate) mod releases;
 pub(crate) mod resync;

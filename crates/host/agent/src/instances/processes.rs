@@ -16,6 +16,7 @@ use dujiang_api::application::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::workload::Connector;
 use dujiang_api::bindings::BINDINGS_FILE;
+use dujiang_api::operation::session::JvmDump;
 use dujiang_api::protocol::report::{Dependency, InstanceReport};
 use dujiang_api::storage::replicated_volume::MOUNT_PROCESS;
 use dujiang_kubernetes::Workload;
@@ -44,6 +45,9 @@ use crate::singleton::state_dir::StateDir;
 /// is unique on a host. The range lies above the default subordinate IDs.
 pub(super) const UID_BASE: u32 = 500_000;
 
+/// The directory, within the agent's, that has a directory for each application.
+pub(crate) const APPLICATIONS_DIR: &str = "apps";
+
 /// The environment variable that holds the application's UID in each of its processes. The variable tells application
 /// instances apart from the host's other processes.
 const ENV_APPLICATION_UID: &str = "DUJIANG_APPLICATION_UID";
@@ -65,6 +69,7 @@ struct Reservation {
     state: StateDir,
     /// The name of the process, if the instance is a singleton.
     singleton: Option<String>,
+    dumps_heap: bool,
 }
 
 impl Reservation {
@@ -79,6 +84,7 @@ impl Reservation {
             grace: template.grace_period(),
             state: stateful::state_dir(view, workload),
             singleton: template.singleton.then(|| workload.process.clone()),
+            dumps_heap: template.dumps_heap(),
             dir,
         }
     }
@@ -346,7 +352,7 @@ impl Processes {
 
 impl Runtime for Processes {
     async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
-        let root = view.options.dir().join("apps");
+        let root = view.options.dir().join(APPLICATIONS_DIR);
         let mut desired = Vec::new();
         let mut used = Vec::new();
         let mut reservations = BTreeMap::new();
@@ -474,10 +480,22 @@ impl Runtime for Processes {
             .stopping
             .iter()
             .map(|(name, stopping)| (name.clone(), stopping.report.clone()));
-        stopping
+        let mut all: BTreeMap<_, _> = stopping
             .chain(self.waiting.clone())
             .chain(running)
-            .collect()
+            .collect();
+
+        for (name, reservation) in self.reservations.iter().filter(|(_, own)| own.dumps_heap) {
+            let saved =
+                [JvmDump::Threads, JvmDump::Heap].map(|kind| kind.saved_in(&reservation.dir));
+            let times = saved
+                .iter()
+                .filter_map(|path| path.metadata().ok()?.modified().ok());
+            if let Some(report) = all.get_mut(name) {
+                report.dumped_at = times.max().and_then(|time| time.try_into().ok());
+            }
+        }
+        all
     }
 
     fn commands(&self) -> Preparations {
@@ -647,7 +665,11 @@ fn sidecar(
         .as_ref()
         .map(|release| release.dir(dir).join(&template.command))
         .filter(|path| path.is_file());
-    let command = packaged.unwrap_or_else(|| options.resolve_program(&template.command));
+    let command = if template.root_image.is_some() || template.command.is_empty() {
+        PathBuf::from(&template.command)
+    } else {
+        packaged.unwrap_or_else(|| options.resolve_program(&template.command))
+    };
     let (args, env) = if workload.application.spec.workload().connector() == Connector::Sdk {
         sandboxed::sdk_instance(workload, &command, dir, address, uid)
     } else {

@@ -13,6 +13,7 @@ use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::config::documents::{DOCUMENTS_FILE, Documents};
 use dujiang_api::datacenter::DataCenterSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_api::operation::session::SessionPlace;
 use dujiang_api::protocol::report::Dependency;
 use dujiang_assignment::{StorageAssignment, Work};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
@@ -264,13 +265,18 @@ impl HostView<'_> {
     fn commands(&self, base: &Workload) -> Vec<Workload> {
         let mut workloads = Vec::new();
         for (task, work) in &self.resources.tasks {
-            if let Work::Command(request) = &**work
-                && request.application_uid == base.application.metadata.uid
-            {
+            let (uid, template) = match &**work {
+                Work::Command(request) => (&request.application_uid, &request.template),
+                Work::Session(request) if let SessionPlace::New(template) = &request.place => {
+                    (&request.application_uid, &**template)
+                }
+                _ => continue,
+            };
+            if *uid == base.application.metadata.uid {
                 workloads.push(Workload {
                     process_type: ProcessType::Command,
                     process: task.clone(),
-                    template: request.template.clone(),
+                    template: template.clone(),
                     ..base.clone()
                 });
             }

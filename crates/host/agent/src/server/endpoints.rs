@@ -1,6 +1,7 @@
 //! The agent's HTTPS endpoints: promises for peer agents, files that control servers download, health and metrics.
 //!
-//! No endpoint runs a command. Commands arrive as tasks in the host's assignment.
+//! No endpoint runs a command. Commands arrive as tasks in the host's assignment, and a connection only carries the
+//! streams of a session that such a task describes.
 
 use std::future::pending;
 use std::io;
@@ -15,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use dujiang_api::application::singleton::SingletonPromiseRequest;
+use dujiang_api::operation::session;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::clock::boottime_ms;
@@ -77,6 +79,7 @@ pub(crate) async fn serve(
 fn router(app: App) -> Router {
     let control_routes = Router::new()
         .route("/v1/diagnosis", get(diagnose))
+        .route("/v1/sessions/{task}", get(join_session))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
         .merge(builds::router(Arc::clone(&app.shared.builds)))
@@ -140,6 +143,24 @@ async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Res
         spawn_blocking(move || dujiang_local::loss_manifests(&app.shared.options.dir(), &unit))
             .await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
+}
+
+async fn join_session(
+    State(app): State<App>,
+    Path(task): Path<String>,
+    mut request: Request,
+) -> Response {
+    let session = lock(&app.shared.sessions).get(&task).cloned();
+    if let Some(session) = session
+        && session.send(hyper::upgrade::on(&mut request)).await.is_ok()
+    {
+        let headers = [
+            (header::CONNECTION, "upgrade"),
+            (header::UPGRADE, session::PROTOCOL),
+        ];
+        return (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
+    }
+    problem_response(&Problem::new(Code::NotFound, "the session has ended"))
 }
 
 async fn diagnose(State(app): State<App>) -> Response {

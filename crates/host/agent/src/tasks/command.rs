@@ -44,30 +44,14 @@ pub(crate) async fn run(
     };
     let limit = Duration::from_secs(request.timeout_s.into());
 
-    let code = loop {
-        if !task.is_assigned() {
-            return Err("the task was withdrawn".into());
+    let code = match prepared(preparations, task).await? {
+        Prepared::Process(spec) => {
+            let grace = request.template.grace_period() + GRACE;
+            let code = run_process(&spec, limit, &mut recorder).await;
+            remove(directory(options, task.id()), grace, options.trash()).await;
+            code?
         }
-
-        let preparation = lock(preparations).get(task.id()).cloned();
-        match preparation {
-            Some(Preparation::Process(spec)) => {
-                let grace = request.template.grace_period() + GRACE;
-                let code = run_process(&spec, limit, &mut recorder).await;
-                remove(directory(options, task.id()), grace, options.trash()).await;
-                break code?;
-            }
-            Some(Preparation::Pod(pod)) => {
-                break Box::pin(run_pod(&pod, limit, &mut recorder)).await?;
-            }
-            Some(Preparation::Refused(reason)) => return Err(reason.into()),
-            Some(Preparation::Waiting(dependency)) => task.set_blocked(dependency.note()),
-            Some(Preparation::Queued) => {
-                task.set_blocked("waiting for another command to end".to_owned());
-            }
-            None => task.set_blocked("waiting for its host".to_owned()),
-        }
-        sleep(POLL_INTERVAL).await;
+        Prepared::Pod(pod) => Box::pin(run_pod(&pod, limit, &mut recorder)).await?,
     };
 
     if code.is_none() {
@@ -82,8 +66,44 @@ pub(crate) async fn run(
     Ok(to_value(recorder.output)?)
 }
 
+/// A command that can start.
+pub(super) enum Prepared {
+    Process(Box<Spec>),
+    Pod(Box<CommandPod>),
+}
+
+/// Waits until the runtime has prepared the task's command, and reports what the command waits for.
+pub(super) async fn prepared(
+    preparations: &Mutex<Preparations>,
+    task: &TaskHandle,
+) -> Result<Prepared, TaskError> {
+    while task.is_assigned() {
+        let preparation = lock(preparations).get(task.id()).cloned();
+        match preparation {
+            Some(Preparation::Process(spec)) => return Ok(Prepared::Process(spec)),
+            Some(Preparation::Pod(pod)) => return Ok(Prepared::Pod(pod)),
+            Some(Preparation::Refused(reason)) => return Err(reason.into()),
+            Some(Preparation::Waiting(dependency)) => task.set_blocked(dependency.note()),
+            Some(Preparation::Queued) => {
+                task.set_blocked("waiting for another command to end".to_owned());
+            }
+            None => task.set_blocked("waiting for its host".to_owned()),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+
+    Err("the task was withdrawn".into())
+}
+
+/// Starts a command's sidecar, with an empty file for its output.
+pub(super) fn start(spec: &Spec) -> io::Result<Process> {
+    fs::create_dir_all(files::parent(&spec.log))?;
+    files::write_atomically(&spec.log, b"", files::MODE_SECRET)?;
+    Process::start(spec).map_err(io::Error::other)
+}
+
 /// Resolves when a command must stop, because its task was withdrawn or `limit` has passed.
-async fn interrupted(task: &TaskHandle, limit: Duration) {
+pub(super) async fn interrupted(task: &TaskHandle, limit: Duration) {
     let _ = timeout(limit, task.withdrawn()).await;
 }
 
@@ -115,9 +135,7 @@ async fn run_process(
     let task = recorder.task;
     recorder.publish();
 
-    fs::create_dir_all(files::parent(&spec.log))?;
-    files::write_atomically(&spec.log, b"", files::MODE_SECRET)?;
-    let process = Process::start(spec)?;
+    let process = start(spec)?;
 
     tokio::select! {
         code = follow(&process, &spec.log, recorder) => Ok(Some(code?)),

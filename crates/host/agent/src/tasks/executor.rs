@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{builds, command, dumps, preflight, service_member, upgrade};
+use super::{builds, command, dumps, preflight, service_member, session, upgrade};
 use crate::assignment::ResourceCache;
 use crate::drill::faults;
 use crate::instances::sandboxed;
@@ -114,6 +114,14 @@ impl Executor for HostExecutor {
                 request,
                 task,
             )),
+            Work::Session(request) => {
+                let resources = self.resources.borrow();
+                let current = resources.applications.get(&request.application);
+                if current.is_none_or(|current| current.metadata.uid != request.application_uid) {
+                    return Box::pin(async { Err("the application has left the host".into()) });
+                }
+                Box::pin(session::run(&self.shared, request, task))
+            }
             Work::Preflight(check) => Box::pin(async move {
                 let findings = Box::pin(preflight::run_check(
                     &self.shared,

@@ -6,4 +6,5 @@ mod dumps;
 pub(crate) mod executor;
 mod preflight;
 mod service_member;
+pub(crate) mod session;
 mod upgrade;

@@ -64,7 +64,7 @@ pub(crate) fn check_pins(
     dir: &Path,
     command: &dyn Fn(&str) -> Command,
 ) -> Result<(), RunError> {
-    if project.image.is_some() {
+    if project.has_image() {
         return Ok(());
     }
 
@@ -76,11 +76,12 @@ pub(crate) fn check_pins(
 /// project's build command. A project with a container image gets no installation steps.
 pub(crate) fn add_steps(project: &mut Project, dir: &Path) {
     let replaces_npm = locks::replaces_npm(dir, project.build.as_deref().unwrap_or_default());
+    let has_image = project.has_image();
     let definition = &mut project.pipeline;
     let mut steps = Vec::new();
     for manager in MANAGERS {
         let is_replaced = manager.dir == NODE_DIR && replaces_npm;
-        if project.image.is_none() && !is_replaced && dir.join(manager.manifest).is_file() {
+        if !has_image && !is_replaced && dir.join(manager.manifest).is_file() {
             steps.push(BuildStep::script(manager.name, manager.script));
             definition.cache.retain(|cached| cached != manager.dir);
             definition.cache.push(manager.dir.to_owned());

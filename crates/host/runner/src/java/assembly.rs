@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io, slice};
 
-use dujiang_artifact::{digest_of_inputs, read_text, sha256};
+use dujiang_api::application::instances::HEAP_DUMP_PATH;
+use dujiang_artifact::{digest_of_inputs, sha256};
 use dujiang_release::java::{JAVA_DIR, heap_percent};
-use dujiang_release::procfile::PROCFILE;
-use dujiang_release::project::{PROJECT_FILE, ParseError, Project};
+use dujiang_release::project::Project;
 use dujiang_service::files;
 use dujiang_service::text_file;
 use serde_json::{Map, Value, json};
@@ -18,16 +18,12 @@ use serde_json::{Map, Value, json};
 use super::archive::{Archive, library_name};
 use super::tools::{self, OPENTELEMETRY_AGENT, TOMCAT_9, TOMCAT_10};
 use super::{dubbo, gradle, jdk, maven, spring};
+use crate::assembly::{Assembly, module_dir};
 use crate::error::{JavaError, RunError};
 
 /// A service with Feign, `MyBatis` and Flyway needs about 20 CPU seconds to start, and may have a fraction of a core.
 const START_TIMEOUT_S: u32 = 300;
-const SPRING_LAUNCHERS: &str = "org.springframework.boot.loader.";
-
-/// The directory of an application: its module, or else the whole project.
-pub(crate) fn module_dir(project_dir: &Path, project: &Project) -> PathBuf {
-    project_dir.join(project.module.as_deref().unwrap_or_default())
-}
+pub(super) const SPRING_LAUNCHERS: &str = "org.springframework.boot.loader.";
 
 /// Assembles the applications of one built project.
 pub(crate) struct Assembler<'a> {
@@ -36,13 +32,6 @@ pub(crate) struct Assembler<'a> {
     pub(crate) mirror: Option<&'a str>,
     /// An existing directory that keeps downloads for the next run.
     pub(crate) cache: PathBuf,
-}
-
-/// An application that is ready to be packaged.
-pub(crate) struct Assembly {
-    pub(crate) project: Project,
-    /// Spring's configuration files after Maven's filtering, by their path on the class path.
-    pub(crate) configuration: BTreeMap<String, String>,
 }
 
 impl Assembler<'_> {
@@ -120,23 +109,11 @@ impl Assembler<'_> {
             None => return Err(JavaError::NotExecutable { name }.into()),
         }
 
-        let invalid = |error: ParseError| RunError::InvalidProject {
-            file: PROJECT_FILE,
-            cause: error.cause,
-        };
-        let mut derived =
-            Project::from_document(derive_fields(project, &command, &packaged, defaults))
-                .map_err(invalid)?;
-        let procfile = read_procfile(&dir)?;
-        derived
-            .complete(procfile.as_deref(), false)
-            .map_err(invalid)?;
-        derived.libraries = libraries;
-
-        Ok(Assembly {
-            project: derived,
-            configuration,
-        })
+        let mut assembly =
+            Assembly::derive(derive_fields(project, &command, &packaged, defaults), &dir)?;
+        assembly.project.libraries = libraries;
+        assembly.configuration = configuration;
+        Ok(assembly)
     }
 
     /// The program `java` with its options. Copies the OpenTelemetry agent into `dir` if the project asks for the agent.
@@ -152,17 +129,8 @@ impl Assembler<'_> {
             None => "java".to_owned(),
         };
 
-        // A JVM that has run out of memory often passes its probe, although some of its threads have died.
-        let mut command = vec![program, "-XX:+ExitOnOutOfMemoryError".to_owned()];
-        let has_own_heap = project
-            .env
-            .values()
-            .any(|value| value.contains("MaxRAMPercentage"));
-        if let Some(limit) = project.template().memory_mib
-            && !has_own_heap
-        {
-            command.push(format!("-XX:MaxRAMPercentage={}.0", heap_percent(limit)));
-        }
+        let mut command = vec![program];
+        command.extend(default_options(project));
 
         if java.opentelemetry {
             let agent = format!("{JAVA_DIR}/{}", OPENTELEMETRY_AGENT.file_name());
@@ -228,6 +196,26 @@ impl Assembler<'_> {
     }
 }
 
+/// The options that every JVM gets before its own options.
+pub(super) fn default_options(project: &Project) -> Vec<String> {
+    let mut options = vec![
+        // A JVM that has run out of memory often passes its probe, although some of its threads have died.
+        "-XX:+ExitOnOutOfMemoryError".to_owned(),
+        "-XX:+HeapDumpOnOutOfMemoryError".to_owned(),
+        format!("-XX:HeapDumpPath={HEAP_DUMP_PATH}"),
+    ];
+    let has_own_heap = project
+        .env
+        .values()
+        .any(|value| value.contains("MaxRAMPercentage"));
+    if let Some(limit) = project.template().memory_mib
+        && !has_own_heap
+    {
+        options.push(format!("-XX:MaxRAMPercentage={}.0", heap_percent(limit)));
+    }
+    options
+}
+
 /// The file names of the JARs of all modules that were built in `dir` and below.
 fn built_jars(dir: &Path) -> BTreeSet<String> {
     let mut jars: BTreeSet<String> = gradle::archives(dir).chain(maven::built_jar(dir)).collect();
@@ -284,28 +272,26 @@ fn find_archive(dir: &Path, project: &Project) -> Result<(String, Archive), RunE
     }
 }
 
-/// The text of the Procfile in `dir`; `None` if there is no Procfile.
-pub(crate) fn read_procfile(dir: &Path) -> Result<Option<String>, RunError> {
-    files::if_exists(read_text(&dir.join(PROCFILE))).map_err(|error| RunError::Read {
-        name: PROCFILE.to_owned(),
-        error,
-    })
+/// Whether Spring Boot loads the file with this path on the class path by default.
+pub(super) fn is_spring_config(resource: &str) -> bool {
+    let name = resource.trim_start_matches("config/");
+    matches!(
+        name.split(['-', '.']).next(),
+        Some("application" | "bootstrap")
+    ) && matches!(name.rsplit('.').next(), Some("properties" | "yaml" | "yml"))
 }
 
 /// Reads the files that Spring Boot loads from the class path by default, such as `application-prod.yaml`.
-fn read_spring_config_files(archive: &mut Archive) -> io::Result<BTreeMap<String, String>> {
+pub(super) fn read_spring_config_files(
+    archive: &mut Archive,
+) -> io::Result<BTreeMap<String, String>> {
     let mut configuration = BTreeMap::new();
     for path in archive.paths() {
         let Some((_, resource)) = path.split_once("-INF/classes/") else {
             continue;
         };
 
-        let name = resource.trim_start_matches("config/");
-        if matches!(
-            name.split(['-', '.']).next(),
-            Some("application" | "bootstrap")
-        ) && matches!(name.rsplit('.').next(), Some("properties" | "yaml" | "yml"))
-        {
+        if is_spring_config(resource) {
             let text = text_file::read_up_to(&archive.bytes(&path)?[..], text_file::MIB_MAX)
                 .map_err(|error| io::Error::other(format!("{path}: {error}")))?;
             configuration.insert(resource.to_owned(), text);
@@ -316,7 +302,7 @@ fn read_spring_config_files(archive: &mut Archive) -> io::Result<BTreeMap<String
 }
 
 /// The fields of the release's `dujiang.yaml`. A field or variable that the team has set is kept.
-fn derive_fields(
+pub(super) fn derive_fields(
     project: &Project,
     command: &[String],
     packaged: &[String],
@@ -328,7 +314,6 @@ fn derive_fields(
     env.extend(project.env.clone());
 
     let mut fields = project.document.clone();
-    fields.retain(|name, _| name != "java" && name != "module");
     fields.insert("env".to_owned(), json!(env));
     fields.insert("files".to_owned(), json!(packaged));
     fields.entry("probe").or_insert(json!(defaults.probe));
@@ -342,6 +327,7 @@ fn derive_fields(
             "instances": fields.remove("instances"),
             "singleton": fields.get("singleton"),
         });
+        fields.remove("command");
         fields.entry("processes").or_insert(Value::Null)["java"] = worker;
     } else {
         fields.insert("command".to_owned(), json!(command));

@@ -4,11 +4,14 @@ mod archive;
 mod assembly;
 mod dubbo;
 pub(crate) mod gradle;
+pub(crate) mod in_image;
 pub(crate) mod jdk;
 pub(crate) mod maven;
+mod program;
 mod spring;
 #[cfg(test)]
 mod tests;
 mod tools;
 
-pub(crate) use assembly::{Assembler, Assembly, module_dir, read_procfile};
+pub(crate) use assembly::Assembler;
+pub use program::SpringProgram;

@@ -84,6 +84,10 @@ fn has_any(libraries: &[&str], prefixes: &[impl AsRef<str>]) -> bool {
     })
 }
 
+pub(super) fn has_web_server(libraries: &[&str]) -> bool {
+    has_any(libraries, &WEB_SERVERS)
+}
+
 impl Rule {
     fn applies(&self, project: &Project, libraries: &[&str]) -> bool {
         let is_declared = |feature| match feature {
@@ -102,7 +106,7 @@ impl Rule {
             && !has_any(libraries, &self.without)
             && self
                 .web_server
-                .is_none_or(|wanted| wanted == has_any(libraries, &WEB_SERVERS))
+                .is_none_or(|wanted| wanted == has_web_server(libraries))
             && self.declares.is_none_or(is_declared)
             && (self.uses.is_none() || is_used_once)
     }
@@ -139,6 +143,11 @@ pub(super) fn defaults(
     // If rules disagree, as with two databases, a guess could send writes to the wrong database.
     candidates.retain(|name, values| values.len() == 1 && !overridden.contains(&property(name)));
 
+    if project.java.as_ref().is_some_and(|java| java.keep_jdbc_url) {
+        candidates
+            .retain(|name, _| !(name.starts_with("SPRING_DATASOURCE_") && name.ends_with("_URL")));
+    }
+
     let mut settings: Vec<String> = configuration.values().map(|text| property(text)).collect();
     settings.extend(overridden);
     if settings.iter().any(|text| may_hide_probe(text)) {
@@ -161,7 +170,7 @@ pub(super) fn defaults(
             .filter_map(|(name, mut values)| Some((name, values.pop_first()?)))
             .collect(),
         probe,
-        is_worker: !has_any(libraries, &WEB_SERVERS) && !project.has_routes(),
+        is_worker: !has_web_server(libraries) && !project.has_routes(),
     }
 }
 

@@ -9,6 +9,7 @@ pub mod diff;
 pub mod disk;
 pub mod doctor;
 pub mod down;
+pub mod enter_image;
 pub mod gateway;
 pub mod guard;
 pub mod init;

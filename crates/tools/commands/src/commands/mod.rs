@@ -39,6 +39,7 @@ pub mod operator;
 pub mod pipeline;
 pub mod platform;
 pub mod pool;
+pub mod port_forward;
 pub mod query;
 pub mod reject;
 pub mod relay;

@@ -13,8 +13,9 @@ use axum::http::request::Parts;
 use axum::http::{self, HeaderValue, Method, Uri, header};
 use axum::response::Response;
 use dujiang_pki::{AllowedPeers, Connector, Role};
-use dujiang_routing::discovery::HEADER_PROTOCOL;
+use dujiang_routing::discovery::{HEADER_PORT, HEADER_PROTOCOL};
 use dujiang_service::http::{Limits, problem_response};
+use dujiang_service::sandbox::Network;
 use dujiang_types::error::chain;
 use dujiang_types::headers::HEADER_SERVICE;
 use dujiang_types::{AppId, Code, Problem};
@@ -187,8 +188,9 @@ impl Endpoint {
         }
 
         let is_dubbo = start[0] == dubbo::frame::MAGIC[0];
+        let port = Network::redirected_port(&stream);
         let handler: Handler =
-            Box::new(move |request| self.clone().respond(request, is_dubbo).boxed());
+            Box::new(move |request| self.clone().respond(request, is_dubbo, port).boxed());
         let connection = match start {
             _ if is_dubbo => dubbo::consumer::serve(stream, handler).boxed(),
             HTTP2_PREFACE => grpc::serve(Box::new(stream), handler),
@@ -197,11 +199,22 @@ impl Endpoint {
         connection.await;
     }
 
-    async fn respond(self: Arc<Self>, request: Request, is_dubbo: bool) -> Response {
+    async fn respond(
+        self: Arc<Self>,
+        request: Request,
+        is_dubbo: bool,
+        port: Option<u16>,
+    ) -> Response {
         let (mut head, body) = request.into_parts();
         remove_headers(&mut head.headers, |name| {
-            matches!(name, "expect" | HEADER_SERVICE | HEADER_PROTOCOL)
+            matches!(
+                name,
+                "expect" | HEADER_SERVICE | HEADER_PROTOCOL | HEADER_PORT
+            )
         });
+        if let Some(port) = port {
+            head.headers.insert(HEADER_PORT, port.into());
+        }
 
         let protocol = if is_dubbo {
             Some(Protocol::Dubbo)

@@ -1,5 +1,6 @@
 //! Passes requests, tunnels and Dubbo calls to the program.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +11,8 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_routing::discovery::HEADER_PROTOCOL;
-use dujiang_service::http::Stream;
+use dujiang_routing::discovery::{HEADER_PORT, HEADER_PROTOCOL};
+use dujiang_service::http::{Stream, problem_response};
 use dujiang_service::sandbox::Network;
 use dujiang_types::error::chain;
 use dujiang_types::headers::{
@@ -45,6 +46,9 @@ const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
 /// the request still counts as running, because the program may still be working on it.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The port of a URL without a port, which always leads to `PORT`.
+const HTTP_PORT: u16 = 80;
+
 /// The sidecar's handle on the application's program as an HTTP server. It forwards requests to the program, and tracks
 /// the program's health and metrics. Cheap to clone.
 #[derive(Clone)]
@@ -53,6 +57,8 @@ pub(crate) struct Upstream(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub(super) context: Arc<Context>,
     pub(super) client: Arc<ProgramClient>,
+    /// The client of each port in `ports`.
+    declared: BTreeMap<u16, Arc<ProgramClient>>,
     pub(super) dubbo: DubboClient,
     pub(super) triple: TripleClient,
     pub(super) callee: Callee,
@@ -80,6 +86,11 @@ impl Upstream {
         is_in_pod: bool,
     ) -> Self {
         let client = ProgramClient::new(network.clone(), port);
+        let client_of = |&other: &u16| match other {
+            _ if other == port => (other, client.clone()),
+            _ => (other, ProgramClient::new(network.clone(), other)),
+        };
+        let declared = template.ports.iter().map(client_of).collect();
         let probe = template.probe.clone();
         let metrics_path = template.metrics.clone();
         let metrics = Metrics::new(is_in_pod, context.nacos_errors.clone())
@@ -93,6 +104,7 @@ impl Upstream {
             network,
             volume,
             client,
+            declared,
             health: Health::default(),
             port,
             probe,
@@ -189,7 +201,7 @@ impl Upstream {
     }
 
     /// Sends a request to the program's HTTP port, or a Dubbo call to the program's Dubbo port.
-    async fn ask_program(&self, request: Request) -> Result<Response, Problem> {
+    async fn ask_program(&self, mut request: Request) -> Result<Response, Problem> {
         if has_protocol(&request, Protocol::Dubbo.as_str()) {
             let response = Box::pin(self.0.dubbo.call(request)).await?;
             // A one-way call shows nothing about the program.
@@ -199,7 +211,25 @@ impl Upstream {
             return Ok(response);
         }
 
-        let result = self.0.client.clone().send(request).await;
+        let port = request.headers_mut().remove(HEADER_PORT);
+        let port = port.and_then(|port| port.to_str().ok()?.parse().ok());
+        let client = match port.filter(|port| *port != HTTP_PORT && !self.0.declared.is_empty()) {
+            Some(port) => match self.0.declared.get(&port) {
+                Some(client) => client,
+                None => {
+                    return Ok(closed_port(&format!(
+                        "{port} is not in the application's `ports`"
+                    )));
+                }
+            },
+            None => &self.0.client,
+        };
+
+        let result = client.clone().send(request).await;
+        // A further port says nothing about the instance, so the gateway must not eject the instance.
+        if !Arc::ptr_eq(client, &self.0.client) && matches!(result, Err(SendError::Connect(_))) {
+            return Ok(closed_port("the application does not listen on that port"));
+        }
         result
             .map(|response| response.map(|body| self.observe(body)))
             .map_err(|error| {
@@ -258,6 +288,11 @@ impl Upstream {
 
         Ok(response)
     }
+}
+
+/// The answer to a call at a port that the program does not serve. Gateways take it for the program's own answer.
+fn closed_port(detail: &str) -> Response {
+    problem_response(&Problem::new(Code::RouteUnknown, detail))
 }
 
 fn response_too_large() -> Problem {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -205,6 +205,15 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// The address from which the server sees applications connect, and the server's own address.
+    pub(crate) fn client_addresses(&self) -> (Ipv4Addr, Ipv4Addr) {
+        let routes = self.view().routes;
+        (
+            routes.caller_address(),
+            routes.member_address(self.id.index),
+        )
+    }
+
     pub(super) fn view(&self) -> MemberSetStatus {
         self.state.borrow().view.clone()
     }

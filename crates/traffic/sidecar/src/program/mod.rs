@@ -26,6 +26,7 @@ use crate::bucket::mount::BucketMount;
 use crate::context::Context;
 use crate::program::launcher::LaunchedProgram;
 use crate::services;
+use crate::session::DumpKeeper;
 
 /// The directories and the isolation with which the sidecar starts the program.
 #[derive(Debug, Clone)]
@@ -67,6 +68,16 @@ impl Program {
         }
     }
 
+    /// Saves what a program that has exited with `status` has left for a diagnosis.
+    pub(crate) async fn save_dump(&self, status: ExitStatus) {
+        if let Self::Local(program) = self
+            && let Some((dumps, sandbox)) = program.dumps.as_ref().zip(program.sandbox.as_ref())
+            && !status.success()
+        {
+            dumps.after_exit(sandbox).await;
+        }
+    }
+
     /// The first paths that the program could not write.
     pub(crate) fn refused_writes(&self) -> Vec<String> {
         match self {
@@ -91,6 +102,8 @@ pub(crate) struct LocalProgram {
     child: Child,
     bucket_mount: Option<BucketMount>,
     sandbox: Option<Arc<sandbox::Sandbox>>,
+    /// Present if the program is a JVM that dumps its heap.
+    pub(crate) dumps: Option<DumpKeeper>,
     /// The relay of a sandboxed program's output; `None` without a sandbox. It is the last field, so that it is dropped
     /// after the program's processes have been killed.
     _output: Option<OutputRelay>,
@@ -127,9 +140,15 @@ impl LocalProgram {
                 child,
                 bucket_mount,
                 sandbox,
+                dumps: None,
                 _output: output,
             })
             .map_err(|error| io::Error::other(format!("cannot start {program}: {error}")))
+    }
+
+    /// The PID of the command that runs the program; `None` after its exit.
+    pub(crate) fn id(&self) -> Option<u32> {
+        self.child.id()
     }
 
     async fn wait(&mut self) -> io::Result<ExitStatus> {

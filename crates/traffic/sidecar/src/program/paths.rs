@@ -1,13 +1,17 @@
 //! Turns an application's `paths` into the writable paths of a sandbox, or prepares them where a program has none.
 
 use std::os::unix::fs::chown;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dujiang_api::application::paths::{HOME, Location, PathStorage, Paths, USUAL_SCRATCH, WORKDIR};
+use dujiang_api::application::instances::{IMAGE_DIR, IMAGE_VARIABLES_FILE, InstanceTemplate};
+use dujiang_api::application::paths::{
+    HOME, Location, PathStorage, Paths, RESERVED, USUAL_SCRATCH, WORKDIR, mount_target,
+};
 use dujiang_api::storage::replicated_volume;
+use dujiang_program::variables::Variables;
 use dujiang_service::files;
-use dujiang_service::sandbox::{Backing, ReadOnlyRoot, WritablePath};
+use dujiang_service::sandbox::{Backing, ImageRoot, Mount, ReadOnlyRoot, WritablePath};
 
 use crate::bucket;
 
@@ -24,9 +28,13 @@ pub(crate) const READ_ONLY_DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// The declared paths, followed by the usual scratch paths that the application has not declared itself.
-pub(crate) fn read_only_root(declared: &Paths) -> io::Result<ReadOnlyRoot> {
+pub(crate) fn read_only_root(
+    declared: &Paths,
+    image_workdir: Option<&str>,
+) -> io::Result<ReadOnlyRoot> {
     let writable = |text: &str, backing| {
-        let Location { path, is_file } = Location::parse(text).map_err(io::Error::other)?;
+        let Location { path, is_file } =
+            Location::parse_in(text, image_workdir).map_err(io::Error::other)?;
         io::Result::Ok(WritablePath {
             path,
             is_file,
@@ -45,8 +53,10 @@ pub(crate) fn read_only_root(declared: &Paths) -> io::Result<ReadOnlyRoot> {
     }
 
     for text in USUAL_SCRATCH {
-        let usual = writable(text, Backing::OptionalScratch)?;
-        if !paths.iter().any(|own| usual.path.starts_with(&own.path)) {
+        // With an image's working directory, a usual path can be a reserved one, such as `/tmp`.
+        if let Ok(usual) = writable(text, Backing::OptionalScratch)
+            && !paths.iter().any(|own| usual.path.starts_with(&own.path))
+        {
             paths.push(usual);
         }
     }
@@ -54,7 +64,35 @@ pub(crate) fn read_only_root(declared: &Paths) -> io::Result<ReadOnlyRoot> {
     Ok(ReadOnlyRoot {
         home: HOME.into(),
         paths,
+        files: Vec::new(),
+        image: image_workdir.map(|workdir| ImageRoot {
+            dir: IMAGE_DIR.into(),
+            workdir: workdir.into(),
+            reserved: RESERVED.iter().map(PathBuf::from).collect(),
+        }),
     })
+}
+
+/// The template's `mounts` from the directory `release`, whose files never change.
+pub(crate) fn mounts(template: &InstanceTemplate, release: &Path) -> io::Result<Vec<Mount>> {
+    let mount = |(target, source): (&String, &String)| {
+        let target = mount_target(target, template.image_workdir()).map_err(io::Error::other)?;
+        Ok(Mount::read_only(within(release, source)?).at(target))
+    };
+    template.mounts.iter().map(mount).collect()
+}
+
+/// The variables of the image in the directory `release`.
+pub(crate) fn image_variables(release: &Path) -> io::Result<Variables> {
+    Ok(files::read_json(&within(release, IMAGE_VARIABLES_FILE)?)?.unwrap_or_default())
+}
+
+/// Resolves a file of a release. Fails if a symbolic link leads out of the release, because root opens the result.
+fn within(release: &Path, name: &str) -> io::Result<PathBuf> {
+    let root = release.canonicalize()?;
+    let path = root.join(name).canonicalize().ok();
+    path.filter(|path| path.starts_with(&root))
+        .ok_or_else(|| io::Error::other(format!("the release has no file or directory {name}")))
 }
 
 /// Creates the declared directories below `workdir`, for a program that sees this machine's own files. Nothing is
@@ -95,7 +133,7 @@ mod tests {
     #[test]
     fn declaration_replaces_a_usual_path() {
         let declared = Paths::from([("/data".to_owned(), PathStorage::Volume)]);
-        let root = read_only_root(&declared).unwrap();
+        let root = read_only_root(&declared, None).unwrap();
         let has = |path: &str| root.paths.iter().any(|own| own.path == Path::new(path));
 
         assert!(has("/data") && has("/app/logs") && !has("/data/logs"));

@@ -14,7 +14,8 @@ use dujiang_types::validation::join;
 use dujiang_types::{AppId, Failure};
 use tokio::time::timeout;
 
-use super::deploy::{self, Source};
+use super::deploy;
+use super::source::Source;
 use crate::commands::pipeline;
 use crate::operations::{self, FollowOptions};
 use crate::output::{self, Format};

@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use dujiang_api::operation::command::{CommandOutput, ExecCommand};
+use dujiang_api::operation::session::{InstanceChoice, OpenSession, SessionPurpose};
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
 use dujiang_client::{Client, Error, Method};
 use dujiang_types::{AppId, Failure, OperationId, parse_duration};
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 use crate::context::shutdown_signal;
 use crate::operations;
 use crate::output::Format;
+use crate::session::{self, Input, InstanceArgs, Session};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const THROTTLED_DELAY: Duration = Duration::from_secs(2);
@@ -21,9 +23,20 @@ pub(super) struct ExecArgs {
     /// The application
     #[arg(value_name = "APPLICATION")]
     name: AppId,
-    /// Stop the command after this time, with status 124
+    /// Stop the command after this time
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = parse_duration)]
     timeout: Duration,
+    /// Pass the standard input to the command
+    #[arg(short = 'i', long)]
+    stdin: bool,
+    /// Give the command a terminal
+    #[arg(short = 't', long)]
+    tty: bool,
+    /// Run the command in a running instance, instead of in a new sandbox; --host and --number imply this
+    #[arg(long)]
+    enter: bool,
+    #[command(flatten)]
+    instance: InstanceArgs,
     /// The program and its arguments, which are recorded in the audit log
     #[arg(last = true, required = true)]
     command: Vec<String>,
@@ -39,10 +52,34 @@ pub(super) struct AttachArgs {
 }
 
 pub(super) async fn exec(client: &Client, args: &ExecArgs) -> Result<(), Failure> {
+    let timeout_s = Some(u32::try_from(args.timeout.as_secs()).unwrap_or(u32::MAX));
+    let instance = args
+        .instance
+        .choice()
+        .or(args.enter.then(InstanceChoice::default));
+    let input = match (args.tty, args.stdin) {
+        (true, _) => Input::Terminal,
+        (false, true) => Input::Stream,
+        (false, false) => Input::Nothing,
+    };
+    if input != Input::Nothing || instance.is_some() {
+        let params = OpenSession {
+            application: args.name.clone(),
+            purpose: SessionPurpose::Process {
+                command: args.command.clone(),
+                terminal: args.tty,
+            },
+            instance,
+            timeout_s,
+        };
+        let (_, connection) = Session::open(client, &args.name, &params).await?;
+        return session::exit_with(session::relay(connection, input, &mut io::stdout()).await?);
+    }
+
     let spec = OperationSpec::new(&ExecCommand {
         application: args.name.clone(),
         command: args.command.clone(),
-        timeout_s: Some(u32::try_from(args.timeout.as_secs()).unwrap_or(u32::MAX)),
+        timeout_s,
     });
     let response: OperationResponse = client.submission(&spec).json().await?;
     let operation = response.operation.name();

@@ -4,11 +4,14 @@ mod cache;
 mod deploy;
 mod deployment;
 mod drill;
+mod dump;
 mod exec;
+mod import;
 mod local;
 mod masking;
 pub(super) mod project;
 mod restore;
+mod source;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,9 +30,9 @@ use dujiang_types::{AppId, Failure, ScopeLevel};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use self::deploy::Source;
 use self::deployment::Deployment;
 use self::project::Template;
+use self::source::Source;
 use super::log_search;
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
@@ -66,6 +69,7 @@ enum Command {
         #[arg(long, value_enum, default_value = "python")]
         template: Template,
     },
+    Import(import::ImportArgs),
     /// Build a directory with its dependencies, and roll the release out; the old version serves until the new one is ready
     #[command(
         after_help = "Examples:\n  dujiang app deploy hello\n  dujiang app deploy shop --only orders,stock"
@@ -120,8 +124,11 @@ enum Command {
         output: Format,
     },
     /// Run a command once with an application's code and bindings, and exit with its status
-    #[command(after_help = "Example:\n  dujiang app exec hello -- python3 --version")]
+    #[command(
+        after_help = "Examples:\n  dujiang app exec hello -- python3 --version\n  dujiang app exec hello --enter -t -- sh"
+    )]
     Exec(exec::ExecArgs),
+    Dump(dump::DumpArgs),
     /// Print the output of a command that you requested, for example after its approval; Ctrl-C stops the command
     #[command(after_help = "Example:\n  dujiang app attach hello exec-hello-019b5f3a7c2e41d0")]
     Attach(exec::AttachArgs),
@@ -198,6 +205,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             ))
         }
         Command::Exec(args) => context.block_on(exec::exec(&context.client()?, args)),
+        Command::Dump(args) => context.block_on(dump::run(&context.client()?, args)),
+        Command::Import(args) => import::run(args, context),
         Command::Attach(args) => context.block_on(exec::attach(&context.client()?, args)),
         Command::Backup { name, options } => {
             let backup = BackupVolume {
@@ -281,7 +290,7 @@ pub async fn install(
     let project = project::read(dir)?;
     let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
     if !deploy::is_deployed(client, &project.name).await? {
-        let source = Source::pack(std::slice::from_ref(&project), dir)?;
+        let source = Source::list(std::slice::from_ref(&project), dir)?;
         let run = source.upload(client, &project).await?;
         let rollout = deploy::promote(client, &run).await?.operation;
         if rollout.status.state == OperationState::Awaiting {
@@ -326,7 +335,7 @@ pub async fn install(
 async fn build_and_roll_out(deployment: &Deployment<'_>, dir: &Path) -> Result<(), Failure> {
     let client = deployment.client;
     let format = deployment.options.output;
-    let source = Source::pack(deployment.applications, dir)?;
+    let source = Source::list(deployment.applications, dir)?;
     let runs = deployment.build(&source).await?;
     let awaiting = deployment.roll_out(&runs).await?;
 

@@ -64,7 +64,10 @@ impl Template {
         for (file, text) in files {
             let path = dir.join(file);
             let text = text
-                .replace("APPLICATION_NAME.localhost", &local_hostname(name, scope))
+                .replace(
+                    "APPLICATION_NAME.localhost",
+                    &format!("{name}{}", local_domain(scope)),
+                )
                 .replace("APPLICATION_NAME", name.as_str());
             fs::create_dir_all(files::parent(&path))
                 .and_then(|()| fs::write(&path, text))
@@ -75,14 +78,14 @@ impl Template {
     }
 }
 
-/// The default hostname of a new application: `NAME.ENVIRONMENT.PROJECT.TENANT.localhost`, or `NAME.localhost` in the
-/// built-in scope. Applications of the same name in different scopes thus get different hostnames.
-fn local_hostname(name: &AppId, scope: &Scope) -> String {
+/// What follows the name in the default hostname of a new application: `.ENVIRONMENT.PROJECT.TENANT.localhost`, or
+/// `.localhost` in the built-in scope. Applications of the same name in different scopes thus get different hostnames.
+pub(super) fn local_domain(scope: &Scope) -> String {
     let mut labels = vec!["localhost"];
     if !scope.is_built_in() {
         labels.extend(scope.segments());
     }
-    labels.push(name.as_str());
+    labels.push("");
 
     labels.reverse();
     labels.join(".")
@@ -92,9 +95,9 @@ fn local_hostname(name: &AppId, scope: &Scope) -> String {
 pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
     read_all(dir)?
         .pop()
-        .filter(|project| !project.is_derived && project.module.is_none() && !project.needs_java_command())
+        .filter(|project| !project.is_derived && project.module.is_none() && !project.needs_assembly())
         .ok_or_else(|| {
-            Failure::usage("this command needs a dujiang.yaml with `command`, and without `applications` or `module`")
+            Failure::usage("this command needs a dujiang.yaml with `command`, and without `applications`, `module`, `root_image` or `static`")
                 .hint("`dujiang app deploy` and pipelines can build this project")
         })
 }

@@ -20,21 +20,30 @@ use crate::table::Table;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The ZIP archive that Nacos has exported, or a directory of GROUP/DATA_ID files
+    /// The ZIP archive that Nacos has exported, a directory of GROUP/DATA_ID files, or a *.sql file with rows of config_info
     #[allow(clippy::doc_markdown, reason = "the comment is the help text")]
     export: PathBuf,
+    /// The id of the namespace, if the SQL file has several
+    #[arg(long, value_name = "ID")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    choices: Choices,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Choices {
     /// Applications that do not exist yet, comma-separated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    applications: Vec<AppId>,
+    pub(crate) applications: Vec<AppId>,
     /// Data ids that every application may read, with their secrets, comma-separated
     #[arg(long, value_name = "DATA_ID", value_delimiter = ',')]
-    shared: Vec<String>,
+    pub(crate) shared: Vec<String>,
     /// Further properties whose values are secret, comma-separated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    secret: Vec<String>,
+    pub(crate) secret: Vec<String>,
     /// Only show what would be stored; -o json includes the texts
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
 }
 
 /// What the import does with one document.
@@ -51,10 +60,19 @@ struct PlannedDocument<'a> {
 }
 
 pub(super) async fn run(args: &Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let export = NacosExport::read(&args.export).map_err(|error| {
+    let export = NacosExport::read(&args.export, args.namespace.as_deref()).map_err(|error| {
         Failure::usage(format!("cannot read {}: {error}", args.export.display()))
     })?;
+    store(&export, &args.choices, client, format).await
+}
 
+/// Stores each document for its owner, or for all applications.
+pub(crate) async fn store(
+    export: &NacosExport,
+    args: &Choices,
+    client: &Client,
+    format: Format,
+) -> Result<(), Failure> {
     // Without a scope, lists cover all environments, but writes go to the built-in environment.
     let scope = if client.scope().is_built_in() {
         Scope::built_in()

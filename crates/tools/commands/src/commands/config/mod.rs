@@ -1,7 +1,7 @@
 //! `dujiang config`: changes an application's configuration, and rolls it back.
 
 mod document;
-mod import;
+pub(super) mod import;
 mod upload;
 
 use std::collections::BTreeSet;
@@ -55,8 +55,9 @@ enum Command {
     #[command(after_help = "\
 A data id such as orders-prod.yaml belongs to the application orders. Other documents are shared within the environment.
 
-Example:
-  dujiang config import export.zip --applications orders,stock --dry-run")]
+Examples:
+  dujiang config import export.zip --applications orders,stock --dry-run
+  dujiang config import nacos.sql --namespace prod")]
     Import(import::Args),
     /// List the last ten versions
     #[command(after_help = "Example:\n  dujiang config history hello")]

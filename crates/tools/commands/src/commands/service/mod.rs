@@ -2,7 +2,8 @@
 
 mod class;
 mod mysql_dump;
-mod settings;
+mod session;
+pub(super) mod settings;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -113,6 +114,8 @@ enum Command {
         #[arg(long, value_name = "PATH")]
         file: PathBuf,
     },
+    Export(session::ExportArgs),
+    Sql(session::SqlArgs),
     /// Replace one member by an empty one, which copies the data from the others
     #[command(after_help = "Example:\n  dujiang service replace-member orders --dc chengdu-2")]
     ReplaceMember {
@@ -164,7 +167,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Status(args) => return view::status(args, context),
         Command::Backups(args) => return view::backups(args, context),
-        Command::Import { target, file } => return import(target, file, context),
+        Command::Import { target, file } => {
+            return import(&target.name, file, &target.options, context);
+        }
+        Command::Export(args) => {
+            return context.block_on(session::export(&context.client()?, args));
+        }
+        Command::Sql(args) => return context.block_on(session::sql(&context.client()?, args)),
         Command::Restart(target) => {
             let application = target.name.clone();
             (
@@ -209,14 +218,15 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     operations::start(&spec, &target.options, context)
 }
 
-fn import(target: &Target, file: &Path, context: &Context) -> Result<(), Failure> {
+pub(super) fn import(
+    name: &AppId,
+    file: &Path,
+    options: &StartOptions,
+    context: &Context,
+) -> Result<(), Failure> {
     let client = context.client()?;
-    let service = context.block_on(async {
-        Ok(client
-            .resources::<ServiceSpec>()
-            .get(target.name.as_str())
-            .await?)
-    })?;
+    let service = context
+        .block_on(async { Ok(client.resources::<ServiceSpec>().get(name.as_str()).await?) })?;
 
     // The dump of another class may have any format.
     let mut converted = None;
@@ -226,9 +236,9 @@ fn import(target: &Target, file: &Path, context: &Context) -> Result<(), Failure
     let dump = converted.as_ref().map_or(file, NamedTempFile::path);
 
     let spec = OperationSpec::new(&ImportService {
-        service: target.name.clone(),
+        service: name.clone(),
         sha256: sha256_of_file(dump).map_err(Failure::failed)?,
     });
-    let path = format!("/v1/services/{}", target.name);
-    dumps::upload(&spec, &path, dump, &target.options, context)
+    let path = format!("/v1/services/{name}");
+    dumps::upload(&spec, &path, dump, options, context)
 }

@@ -104,7 +104,7 @@ impl Settings {
 }
 
 /// Prints the progress of a service until its members run its spec, and are ready.
-async fn follow(
+pub(crate) async fn follow(
     client: &Client,
     name: &AppId,
     response: Value,
