@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dujiang_api::application::paths::PathStorage;
 use dujiang_runner::image::{Image, Unpacker};
 use dujiang_runner::{ImageError, SpringProgram};
 use dujiang_service::files;
@@ -229,6 +230,15 @@ impl Program {
             Runtime::Image { .. } => Root::Image,
         };
         let storage = Storage::of(&container, root)?;
+        for (path, _) in storage
+            .paths
+            .iter()
+            .filter(|(_, kind)| **kind == PathStorage::Volume)
+        {
+            notes.push(format!(
+                "{path} is kept on a volume, which needs the platform's object store"
+            ));
+        }
 
         let property = |name: &str| {
             let variable = parts
@@ -262,17 +272,33 @@ impl Program {
                 .and_then(|port| port.parse::<u16>().ok())
                 .filter(|port| *port > 0),
         );
-        for port in container.ports.iter().chain(&parts.ports) {
+        let executor_port =
+            property("xxl.job.executor.port").and_then(|port| port.parse::<u16>().ok());
+        for port in container
+            .ports
+            .iter()
+            .chain(&parts.ports)
+            .chain(&executor_port)
+        {
             if !ports.contains(port) {
                 ports.push(*port);
             }
+        }
+
+        // An executor of XXL-JOB would register its instance's address, which no other sandbox can reach.
+        let mut environment = parts.environment;
+        if let Some(port) = executor_port {
+            let address = format!("http://{name}:{port}/");
+            environment
+                .entry("XXL_JOB_EXECUTOR_ADDRESS".to_owned())
+                .or_insert(address);
         }
 
         Ok(Self {
             name,
             runtime: parts.runtime,
             spring: parts.spring,
-            environment: parts.environment,
+            environment,
             container,
             ports,
             storage,

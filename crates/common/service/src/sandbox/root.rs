@@ -68,11 +68,19 @@ impl Root {
         mounts: &[Mount],
     ) -> io::Result<Self> {
         let is_image = settings.image.is_some();
-        let host_files = if is_image {
+        let mut host_files = if is_image {
             HostFiles::default()
         } else {
             HostFiles::current()
         };
+        // Only nginx reads these files, so a release may bring its own.
+        host_files.mounts.retain(|mount| {
+            let is_replaced = settings
+                .files
+                .iter()
+                .any(|file| mount.target.starts_with(&file.target));
+            !(is_replaced && mount.target.starts_with("/etc/nginx"))
+        });
         let mounts = host_files.mounts.iter().chain(mounts);
         let mut provided: Vec<&Path> = mounts.map(|mount| mount.target.as_path()).collect();
         provided.extend(host_files.links.iter().map(|link| link.path.as_path()));

@@ -44,7 +44,6 @@ pub(crate) fn assemble(
     fs::create_dir(dir.join(NGINX_DIR))?;
     for (place, name, text) in [
         ("/etc/nginx", "nginx.conf", include_str!("nginx.conf")),
-        ("/etc/nginx", "mime.types", include_str!("mime.types")),
         (
             "/etc/nginx/conf.d",
             "default.conf",

@@ -344,6 +344,20 @@ async fn gradle_and_the_maven_wrapper_build() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, skopeo, umoci, nginx and the service engines"]
+async fn compose_file_with_images_runs() {
+    let cluster = empty_platform().await;
+    run(&mut python(&cluster, "compose.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, a JDK, skopeo, umoci and the service engines"]
+async fn sessions_reach_instances_and_services() {
+    let cluster = empty_platform().await;
+    run(&mut python(&cluster, "sessions.py"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, Maven and the service engines"]
 async fn spring_cloud_serves_through_restarts() {
     let cluster = empty_platform().await;

@@ -10,7 +10,7 @@ use dujiang_api::service::ServiceSpec;
 use dujiang_client::Client;
 use dujiang_compose::{Options, Plan, Service};
 use dujiang_release::project::PROJECT_FILE;
-use dujiang_types::{Failure, ScopeLevel, parse_duration};
+use dujiang_types::{DcId, Failure, ScopeLevel, parse_duration};
 use tempfile::NamedTempFile;
 
 use super::project::local_domain;
@@ -43,6 +43,9 @@ pub(super) struct ImportArgs {
     /// The id of the Nacos namespace, if the SQL has documents of several
     #[arg(long, value_name = "ID")]
     namespace: Option<String>,
+    /// The data centers of each new service, one or three [default: one in dev/test, and otherwise three]
+    #[arg(long, value_name = "DC", value_delimiter = ',')]
+    data_centers: Vec<DcId>,
     /// Only print the translation
     #[arg(long)]
     dry_run: bool,
@@ -64,6 +67,12 @@ pub(super) fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
         is_dry_run: args.dry_run,
     };
     let mut plan = dujiang_compose::translate(&args.file, &options).map_err(Failure::usage)?;
+    for service in &mut plan.services {
+        service
+            .spec
+            .data_centers
+            .extend(args.data_centers.iter().cloned());
+    }
     let path = plan.root.join(PROJECT_FILE);
     if args.dry_run {
         return print(&plan);
@@ -113,6 +122,7 @@ fn print(plan: &Plan) -> Result<(), Failure> {
             .parameters
             .iter()
             .map(|(name, value)| format!(", {name}={value}"));
+        let parameters = parameters.chain(spec.time_zone.iter().map(|zone| format!(", in {zone}")));
         let data = dump
             .as_ref()
             .map_or_default(|dump| format!(", with {} bytes of SQL", dump.len()));

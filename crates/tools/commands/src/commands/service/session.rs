@@ -7,12 +7,11 @@ use dujiang_api::operation::session::{OpenServiceSession, ServiceAccess, Session
 use dujiang_client::Client;
 use dujiang_service::files;
 use dujiang_types::{AppId, Failure};
-use tokio::io::{copy, sink};
 use tokio::net::UnixListener;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::session::{self, Session};
+use crate::session::{self, Input, Session};
 
 /// Open the client mariadb on a MariaDB service, with an account that ends with the session
 #[derive(Debug, clap::Args)]
@@ -119,17 +118,17 @@ pub(super) async fn sql(client: &Client, args: &SqlArgs) -> Result<(), Failure> 
         ])
         .args(&args.arguments);
 
-    // After the session's end, the client fails by itself, and restores the terminal.
-    let serve = async {
-        let _ = copy(&mut first, &mut sink()).await;
-        std::future::pending().await
+    let status = tokio::select! {
+        status = mariadb.status() => status.map_err(not_started)?,
+        failure = session.forward(async || Ok(listener.accept().await?.0)) => return Err(failure),
     };
-    tokio::select! {
-        status = mariadb.status() => {
-            let code = status.map_err(not_started)?.code();
-            session::exit_with(code.and_then(|code| code.try_into().ok()).unwrap_or(1))
-        }
-        failure = session.forward(async || Ok(listener.accept().await?.0)) => Err(failure),
-        never = serve => never,
-    }
+
+    // The end of the input makes the script remove the account. If the session has ended, the client has said so.
+    let _ = session::relay(first, Input::Nothing, &mut std::io::sink()).await;
+    session::exit_with(
+        status
+            .code()
+            .and_then(|code| code.try_into().ok())
+            .unwrap_or(1),
+    )
 }
