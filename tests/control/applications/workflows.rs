@@ -26,6 +26,8 @@ cases! { setup:
     restart => "restart",
     #[ignore = "extended: a fault at every step"]
     scheduled_run => "scheduled-run",
+    #[ignore = "extended: a fault at every step"]
+    session => "session",
 }
 
 struct ProcessCase {
@@ -68,7 +70,7 @@ impl ProcessCase {
         let executed = std::mem::take(&mut self.hosts.world.state().executed);
         executed
             .iter()
-            .filter(|(_, work)| matches!(work, Work::Command(_)))
+            .filter(|(_, work)| matches!(work, Work::Command(_) | Work::Session(_)))
             .count()
     }
 }
@@ -84,6 +86,7 @@ impl Case for ProcessCase {
         match self.kind.as_str() {
             "exec" => json!({"application": application, "command": ["echo"]}),
             "restart" => json!({"application": application}),
+            "session" => json!({"application": application, "purpose": {"port": 8080}}),
             _ => json!({"application": application, "process": "report"}),
         }
     }
@@ -192,4 +195,28 @@ async fn each_tick_runs_once_and_old_runs_are_deleted() {
 
     assert!(runs.len() > 4, "{runs:?}");
     assert!(case.take_commands() <= runs.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn only_the_requester_connects_and_only_while_the_session_lasts() {
+    let case = Box::pin(setup("session")).await;
+    let params = json!({"application": id(APPLICATION), "purpose": {"dump": "heap"}});
+    let operation = case.hosts.run(&case.server, "session", params).await;
+
+    let path = format!(
+        "/v1/applications/web/operations/{}/connection?scope=emei/web/dev",
+        operation.name()
+    );
+    for (caller, expected) in [
+        ("operator/other", "only the user who requested"),
+        ("operator/tester", "the session is not open"),
+    ] {
+        let request = case.server.request_as(caller, Method::GET, &path);
+        let request = request
+            .header("connection", "upgrade")
+            .header("upgrade", "dujiang-session");
+        let refusal = problem(request.send().await.unwrap()).await;
+        assert!(refusal.detail.contains(expected), "{refusal}");
+    }
 }

@@ -23,7 +23,7 @@ pub(super) const CLASS: &str = "/v1/serviceclasses/example";
 /// The document of a service class whose members run `command`.
 pub(crate) fn class(command: &str) -> Value {
     let scripts = json!({"status": ["status"], "configure": ["configure"], "backup": ["backup"],
-        "verify": ["verify"], "restore": ["restore"], "import": ["import"]});
+        "verify": ["verify"], "restore": ["restore"], "import": ["import"], "session": ["session"]});
     let members = json!({"volume_mib": 512, "single_writer": true, "can_recover": true, "scripts": scripts,
         "ports": {"client": {"port": 4222}, "cluster": {"port": 6222, "peers_only": true}},
         "bindings": {"EXAMPLE_URL": "example://$(USER):$(PASSWORD)@$(HOST)"}});

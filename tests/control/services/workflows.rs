@@ -19,6 +19,8 @@ cases! { setup:
     #[ignore = "extended: a fault at every step"]
     import_service => "import-service",
     #[ignore = "extended: a fault at every step"]
+    service_session => "service-session",
+    #[ignore = "extended: a fault at every step"]
     replace_member => "replace-member",
     #[ignore = "extended: a fault at every step"]
     recover_members => "recover-members",
@@ -58,9 +60,12 @@ impl ServiceCase {
         }
     }
 
-    /// The number of restores and imports that the hosts have started.
+    /// The number of restores, imports and sessions that the hosts have started.
     fn loads(&self) -> usize {
-        let is_load = |work: &Work| matches!(work, Work::Member(task) if matches!(task.action, MemberAction::Restore(_) | MemberAction::Import { .. }));
+        let is_load = |work: &Work| {
+            matches!(work, Work::Session(_))
+                || matches!(work, Work::Member(task) if matches!(task.action, MemberAction::Restore(_) | MemberAction::Import { .. }))
+        };
 
         let world = self.platform.hosts.world.state();
         world
@@ -88,6 +93,7 @@ impl Case for ServiceCase {
                 json!({"service": id, "backup": platform.service().status.backups[0].id})
             }
             "import-service" => json!({"service": id, "sha256": "0".repeat(64)}),
+            "service-session" => json!({"service": id, "access": "write"}),
             "replace-member" => json!({"application": id, "dc": "b"}),
             _ => {
                 platform.set_down(&["a", "a2", "b"]);
@@ -182,5 +188,15 @@ async fn restore_closes_the_service_before_it_saves_the_data() {
     assert!(position("until the members refuse") < position("to undo this restore"));
     platform
         .until("reopened", &|_| !platform.members().is_closed)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn no_port_is_forwarded_outside_dev_test() {
+    let platform = Box::pin(Platform::with_service(PROD)).await;
+    let params = json!({"application": platform.id(), "purpose": {"port": 3306}});
+    platform
+        .assert_refused("session", &params, "not in the dev/test zone")
         .await;
 }

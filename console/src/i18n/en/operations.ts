@@ -94,6 +94,8 @@ export const messages = {
     'undrain-member': 'Undrain member',
     exec: 'Run command',
     'scheduled-run': 'Scheduled run',
+    session: 'Session in an application',
+    'service-session': 'Session in a service',
     restart: 'Restart',
     'recovery-drill': 'Recovery drill',
     'backup-volume': 'Back up files',

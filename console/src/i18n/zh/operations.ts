@@ -94,6 +94,8 @@ export const messages = {
     'undrain-member': '恢复节点',
     exec: '执行命令',
     'scheduled-run': '定时运行',
+    session: '应用会话',
+    'service-session': '服务会话',
     restart: '重启',
     'recovery-drill': '容灾演练',
     'backup-volume': '备份文件',
