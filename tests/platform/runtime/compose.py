@@ -90,7 +90,7 @@ def check_system():
     seen = inside('echo "$(cat /etc/release) $PWD $EDITION $GREETING $LICENSE_KEY"; [ "$DB_PASSWORD" = "$MYSQL_PASSWORD" ]; [ "$(id -u)" != 0 ]')
     assert seen == "of the image /srv vendor 你好 k-4711\n"
     assert "MariaDB" in inside("nc -w 1 shop_db 3306 < /dev/null | strings")
-    assert "Read-only" in inside("touch /etc/release", status=EXIT_FAILED)
+    assert "Permission denied" in inside("touch /etc/release", status=EXIT_FAILED)
     inside("[ ! -e /usr/bin/python3 ] && [ ! -e /dujiang ] && [ ! -e /image ]")
 
     inside("echo kept > /srv/uploads/note")

@@ -181,7 +181,9 @@ fn choose_place(
     let choice = params.instance.clone().unwrap_or_default();
     choose_instance(&instances, &choice, &params.purpose).ok_or_else(|| {
         if matches!(params.purpose, SessionPurpose::SavedDump(_)) {
-            return rejected(format!("no such host of {name} has saved a dump"));
+            return rejected(format!(
+                "{name} has no saved dump; a host saves one when a JVM runs out of memory"
+            ));
         }
         let running = instances.iter().filter(|(.., report)| report.pid.is_some());
         let names = dujiang_types::validation::join(

@@ -385,11 +385,7 @@ type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 /// Resolves when the program exits. Never resolves if the kubelet has started the program.
 async fn exited(program: Option<&mut Program>) -> io::Result<Option<ExitStatus>> {
     match program {
-        Some(program) => {
-            let status = program.wait().await?;
-            program.save_dump(status).await;
-            Ok(Some(status))
-        }
+        Some(program) => program.wait().await.map(Some),
         None => std::future::pending().await,
     }
 }

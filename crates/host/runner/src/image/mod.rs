@@ -78,7 +78,13 @@ impl Unpacker<'_> {
             return Ok(output.stdout);
         }
 
-        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        // Both programs end with the cause, which skopeo writes as a quoted field of a log line.
+        let log = String::from_utf8_lossy(&output.stderr);
+        let last = log.lines().last().unwrap_or_default().trim();
+        let field = last
+            .split_once(" msg=")
+            .and_then(|(_, quoted)| serde_json::from_str(quoted).ok());
+        let stderr = field.unwrap_or_else(|| last.to_owned());
         Err(ImageError::Failed { program, stderr })
     }
 
@@ -99,7 +105,7 @@ impl Unpacker<'_> {
             "copy",
             "--quiet",
             "--remove-signatures",
-            "--dest-oci-accept-uncompressed-layers",
+            "--dest-compress-level=1",
             "--",
         ];
         self.skopeo(&[&options[..], &[&source_of(reference), destination]].concat())

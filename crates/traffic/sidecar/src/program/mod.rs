@@ -68,16 +68,6 @@ impl Program {
         }
     }
 
-    /// Saves what a program that has exited with `status` has left for a diagnosis.
-    pub(crate) async fn save_dump(&self, status: ExitStatus) {
-        if let Self::Local(program) = self
-            && let Some((dumps, sandbox)) = program.dumps.as_ref().zip(program.sandbox.as_ref())
-            && !status.success()
-        {
-            dumps.after_exit(sandbox).await;
-        }
-    }
-
     /// The first paths that the program could not write.
     pub(crate) fn refused_writes(&self) -> Vec<String> {
         match self {
@@ -160,6 +150,12 @@ impl LocalProgram {
             },
             None => self.child.wait().await,
         };
+        // The group's signal also stops this sidecar.
+        if let Some((dumps, sandbox)) = self.dumps.as_ref().zip(self.sandbox.as_ref())
+            && status.as_ref().is_ok_and(|status| !status.success())
+        {
+            dumps.after_exit(sandbox).await;
+        }
         terminate_group();
         status
     }
