@@ -24,6 +24,7 @@ const LOCAL_SIGNATURE: &[u8] = b"PK\x03\x04";
 const END_SIGNATURE: &[u8] = b"PK\x05\x06";
 const ZIP64_END_SIGNATURE: &[u8] = b"PK\x06\x06";
 const ZIP64_LOCATOR_SIGNATURE: &[u8] = b"PK\x06\x07";
+const UNICODE_PATH_ID: usize = 0x7075;
 /// The flag of a local header which says that a data descriptor follows the entry's data.
 const DESCRIPTOR_FLAG: usize = 1 << 3;
 /// The possible lengths of a ZIP data descriptor: without and with its signature, first with 32-bit sizes and then with
@@ -206,6 +207,32 @@ impl<'a> Archive<'a> {
             names,
             zip,
         })
+    }
+
+    /// A copy of the archive without the second names that Info-ZIP's Unicode Path fields give to entries. Java ignores
+    /// those names, which can be stale, as in JNA 5.5. `None` if the archive has no such field.
+    pub(crate) fn without_unicode_paths(&mut self) -> Option<Vec<u8>> {
+        let mut copy: Option<Vec<u8>> = None;
+        for index in 0..self.zip.len() {
+            let entry = self.zip.by_index_raw(index).ok()?;
+            // The start of each header, the offset of its two lengths, and its fixed size.
+            for (start, lengths, size) in [
+                (entry.header_start(), 26, 30),
+                (entry.central_header_start(), 28, 46),
+            ] {
+                let start = usize::try_from(start).ok()?;
+                let mut field = start + size + number(self.bytes, start + lengths, 2)?;
+                let end = field + number(self.bytes, start + lengths + 2, 2)?;
+                while field + 4 <= end {
+                    if number(self.bytes, field, 2)? == UNICODE_PATH_ID {
+                        copy.get_or_insert_with(|| self.bytes.to_vec())[field..field + 2]
+                            .fill(0xff);
+                    }
+                    field += 4 + number(self.bytes, field + 2, 2)?;
+                }
+            }
+        }
+        copy
     }
 
     /// Succeeds if every entry has its stated size and checksum. No entry is kept in memory. Each entry's uncompressed

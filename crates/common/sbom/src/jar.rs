@@ -61,6 +61,10 @@ fn read_nested(
         return Err(UNREADABLE);
     }
     let mut archive = Archive::open(archive).ok_or(UNREADABLE)?;
+    let as_java_reads = archive.without_unicode_paths();
+    if let Some(bytes) = &as_java_reads {
+        archive = Archive::open(bytes).ok_or(UNREADABLE)?;
+    }
     let names = std::mem::take(&mut archive.names);
 
     if archive.has_hidden_entries {
@@ -232,6 +236,27 @@ sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.zip': re
             damaged[offset] ^= 0xFF;
             drop(read("app.jar", &damaged));
         }
+    }
+
+    #[test]
+    fn entry_has_the_name_that_java_reads() {
+        let script = "
+import io, struct, sys, zipfile, zlib
+entry = zipfile.ZipInfo('META-INF/maven/g/log/pom.properties')
+entry.extra = struct.pack('<HHBI', 0x7075, 10, 1, zlib.crc32(entry.filename.encode())) + b'other'
+with zipfile.ZipFile(out := io.BytesIO(), 'w') as archive:
+    archive.writestr(entry, 'groupId=g\\nartifactId=log\\nversion=2.14.1')
+sys.stdout.buffer.write(out.getvalue())";
+        let archive = Command::new("python3")
+            .args(["-c", script])
+            .output()
+            .unwrap()
+            .stdout;
+
+        assert_eq!(
+            read("lib/a-1.jar", &archive).unwrap().components[0].name,
+            "log"
+        );
     }
 
     #[test]
