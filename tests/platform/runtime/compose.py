@@ -64,6 +64,8 @@ def import_and_deploy():
     saved = Path(WORKSPACE.name, "vendor.tar")
     images.save(saved, {"vendor/files:1.0": (root, server), "vendor/clock:latest": (root, {"Cmd": ["sleep", "99999"]})})
 
+    cluster.run("gzip", "--keep", saved)
+
     write(PROJECT, FILES | {"broken.yaml": COMPOSE + "  search: { image: elasticsearch:9 }\n  other: { image: vendor/other }"})
     refusal = member().run("app", "import", PROJECT / "broken.yaml", "--images", saved, status=EXIT_INVALID)
     assert "search: the platform does not run elasticsearch" in refusal and "other: cannot get the image" in refusal
@@ -73,7 +75,7 @@ def import_and_deploy():
         cluster.dujiang("service", "install", ROOT / "services/mariadb")
         cluster.dujiang("apply", "-f", ROOT / "examples/storage.yaml")
     member().run("app", "import", PROJECT / "compose.yaml", "--images", saved)
-    assert "keeps its data" in member().run("app", "import", PROJECT / "compose.yaml", "--images", saved)
+    assert "keeps its data" in member().run("app", "import", PROJECT / "compose.yaml", "--images", f"{saved}.gz")
     assert "k-4711" not in (PROJECT / "dujiang.yaml").read_text()
     member().run("app", "deploy", PROJECT)
     assert member().run("app", "deploy", PROJECT).count("unchanged since") == 3
@@ -89,6 +91,7 @@ def check_system():
 
     seen = inside('echo "$(cat /etc/release) $PWD $EDITION $GREETING $LICENSE_KEY"; [ "$DB_PASSWORD" = "$MYSQL_PASSWORD" ]; [ "$(id -u)" != 0 ]')
     assert seen == "of the image /srv vendor 你好 k-4711\n"
+    assert inside("TZ=Asia/Shanghai date +%z") == "+0800\n"
     assert "MariaDB" in inside("nc -w 1 shop_db 3306 < /dev/null | strings")
     assert "Permission denied" in inside("touch /etc/release", status=EXIT_FAILED)
     inside("[ ! -e /usr/bin/python3 ] && [ ! -e /dujiang ] && [ ! -e /image ]")

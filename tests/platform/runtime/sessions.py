@@ -47,13 +47,16 @@ def start(*arguments, **options):
 
 def deploy_jvms():
     project, root = Path(WORKSPACE.name, "hoarder"), Path(WORKSPACE.name, "root")
-    project.mkdir()
-    images.build_hoarder(project / "hoarder.jar")
-    deploy("on-host", project, java={"archive": "hoarder.jar"})
+    # A ready archive is uploaded even from the output of Maven.
+    archive = project / "module/target/hoarder.jar"
+    archive.parent.mkdir(parents=True)
+    (project / "module/pom.xml").write_text("<project/>")
+    images.build_hoarder(archive)
+    deploy("on-host", project, java={"archive": "module/target/hoarder.jar"})
 
     # The image has neither a shell nor the tools of a JDK.
     images.add_jre(root, "jdk.httpserver")
-    (project / "hoarder.jar").rename(root / "hoarder.jar")
+    archive.rename(root / "hoarder.jar")
     command = ["/opt/jre/bin/java", "-XX:MaxDirectMemorySize=4g", "-jar", "/hoarder.jar"]
     images.save(project / "image.tar", {"hoarder:1": (root, {"Entrypoint": command})})
     deploy("in-image", project, root_image="docker-archive:image.tar")
@@ -63,6 +66,7 @@ def commands():
     assert "java" in member().run("app", "exec", "on-host", "--enter", "--", "ps", "-e", "-o", "comm")
     assert "java" not in member().run("app", "exec", "on-host", "-i", "--", "ps", "-e", "-o", "comm")
     member().run("app", "exec", "on-host", "--enter", "--", "sh", "-c", "exit 7", status=7)
+    member().run("app", "exec", "on-host", "-t", "--timeout", "1m", "--", "sh")
 
     data = os.urandom(5 << 20)
     with start("app", "exec", "on-host", "-i", "--enter", "--", "cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:

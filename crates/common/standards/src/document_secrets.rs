@@ -116,6 +116,19 @@ pub fn extract_secrets(key: &str, text: &str, extra_names: &[String], now: Times
     extracted
 }
 
+/// Replaces a secret of a document by a placeholder if `is_masked` accepts its property's path.
+pub fn mask_secrets(key: &str, text: &str, mut is_masked: impl FnMut(&str) -> bool) -> String {
+    let mut masked = String::new();
+    let mut position = 0;
+    for Found { range, label } in find(key, text, &[]) {
+        if is_masked(&label) {
+            masked.extend([&text[position..range.start], "${masked}"]);
+            position = range.end;
+        }
+    }
+    masked + &text[position..]
+}
+
 /// The number of the first line of a document that holds a secret in plain text, counted from 1.
 pub fn first_secret_line(key: &str, text: &str) -> Option<usize> {
     find(key, text, &[])

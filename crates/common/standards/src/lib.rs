@@ -42,7 +42,7 @@ pub use directory::{
     DirectoryError, Files, built_in, read_advisories, read_nacos_export, read_openapi,
     read_project, read_standards, read_uploaded_sources,
 };
-pub use document_secrets::{Extracted, extract_secrets, first_secret_line};
+pub use document_secrets::{Extracted, extract_secrets, first_secret_line, mask_secrets};
 pub use dujiang_sbom::osv::Database as Advisories;
 pub use examples::test_examples;
 pub use files::{SourceOptions, is_dependency_source, subjects_of_files};

@@ -308,6 +308,12 @@ impl Project {
         self.image.is_some() || self.root_image.is_some()
     }
 
+    /// The JAR or WAR that the project names, unless Maven builds that archive.
+    pub fn ready_archive(&self) -> Option<&str> {
+        let archive = self.java.as_ref()?.archive.as_deref();
+        archive.filter(|name| !name.starts_with("target/"))
+    }
+
     /// Whether the project declares a command that a build runs.
     pub fn has_own_steps(&self) -> bool {
         self.build.is_some() || !self.pipeline.steps.is_empty()

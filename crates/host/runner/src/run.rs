@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_api::application::instances::{IMAGE_DIR, search_path};
+use dujiang_api::datacenter::DEV_TEST;
 use dujiang_artifact::{
     BuildOutputs, Metadata, digest_of_inputs, extract, pack, pack_layers, read_text, sha256,
     summarize_tests,
@@ -34,7 +35,7 @@ use crate::assembly::{Assembly, module_dir, read_procfile};
 use crate::built_tree::BuiltTree;
 use crate::error::{JavaError, RunError};
 use crate::image::Unpacker;
-use crate::java::{Assembler, gradle, jdk, maven};
+use crate::java::{Assembler, gradle, jdk, maven, packaged_secrets};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
 use crate::{dependencies, front_end, git, image, step};
@@ -257,7 +258,15 @@ impl Run<'_> {
             sbom: project.pipeline.sbom.as_ref().map(|path| dir.join(path)),
         };
 
-        let assembly = self.assemble(project)?;
+        let mut assembly = self.assemble(project)?;
+        if project.root_image.is_some() || project.ready_archive().is_some() {
+            let is_dev_test = self.request.zone.as_deref() == Some(DEV_TEST);
+            for name in packaged_secrets::mask(&mut assembly, is_dev_test) {
+                self.log.line(&format!(
+                    "warning: the archive has a value for {name}; outside dev/test, replace a secret in `env`, or waive spring-no-secrets"
+                ));
+            }
+        }
         let metadata = self.step("standards", |run| {
             run.check_standards(&assembly, &dir, &mut outputs)
         })?;

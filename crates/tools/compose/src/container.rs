@@ -11,6 +11,7 @@ use crate::error::Problem;
 use crate::file::{Entry, File, read_text};
 use crate::variables::{self, Unset, Variables, expand};
 
+const NAME_LEN_MAX: usize = 32;
 /// Fields whose purpose the platform serves by itself.
 #[rustfmt::skip]
 const IGNORED: &[&str] = &[
@@ -31,7 +32,8 @@ pub(crate) struct Container {
     pub(crate) workdir: Option<String>,
     pub(crate) environment: Variables,
     pub(crate) ports: Vec<u16>,
-    pub(crate) is_published: bool,
+    /// The ports that Docker has opened to other machines.
+    pub(crate) published: Vec<u16>,
     pub(crate) volumes: Vec<Volume>,
     /// All names by which other containers reach this container.
     pub(crate) hostnames: BTreeSet<String>,
@@ -70,9 +72,12 @@ pub(crate) enum Source {
     Temporary,
 }
 
-/// The name of an application or a service for the name of a container.
+/// The name of an application or a service for the name of a container. A long name loses its last words.
 pub(crate) fn platform_name(name: &str) -> Result<AppId, Problem> {
-    let label = name.to_lowercase().replace(['_', '.'], "-");
+    let mut label = name.to_lowercase().replace(['_', '.'], "-");
+    while label.len() > NAME_LEN_MAX {
+        label.truncate(label.rfind('-').unwrap_or(0));
+    }
     label.parse().map_err(|_| Problem::Name(name.to_owned()))
 }
 
@@ -209,7 +214,7 @@ impl Container {
                 .chain(&exposed)
                 .map(read_port)
                 .collect::<Result<_, _>>()?,
-            is_published: !published.is_empty(),
+            published: published.iter().map(read_port).collect::<Result<_, _>>()?,
             links: links.collect(),
             health_check: fields
                 .remove("healthcheck")

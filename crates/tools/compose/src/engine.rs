@@ -72,8 +72,19 @@ impl Service {
         container: Container,
         notes: &mut Vec<String>,
     ) -> Result<Self, Problem> {
+        // A service's own schema has the service's name.
+        let suffix = if ["mysql", "sys"].contains(&container.name.to_lowercase().as_str()) {
+            "-db"
+        } else {
+            ""
+        };
+        let name = platform_name(&format!("{}{suffix}", container.name))?;
+        if name.as_str() != container.name {
+            notes.push(format!("the service is named {name}"));
+        }
+
         let mut service = Self {
-            name: platform_name(&container.name)?,
+            name,
             spec: ServiceSpec::default(),
             dump: None,
             nacos_sql: String::new(),

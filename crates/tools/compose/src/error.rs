@@ -21,7 +21,9 @@ pub enum Problem {
     Unset(String),
     #[error("the file has no service {0}")]
     UnknownContainer(String),
-    #[error("`{0}` cannot be translated; remove that, if the program can do without it")]
+    #[error(
+        "`{0}` is misspelled, or cannot be translated; correct that, or remove it if the program can do without it"
+    )]
     Unsupported(String),
     #[error("`{0}` has a value that Compose does not define")]
     Invalid(&'static str),
@@ -36,7 +38,7 @@ pub enum Problem {
     )]
     Middleware(String),
     #[error(
-        "{0} is missing; build the project as for `docker compose build`, or leave the service out with --skip"
+        "{0} is missing; create it, build the project as for `docker compose build`, or leave the service out with --skip"
     )]
     Missing(PathBuf),
     #[error("the Dockerfile needs Docker for `{0}`; {SAVE_IMAGE}")]
@@ -45,7 +47,9 @@ pub enum Problem {
         "the command is not `java [OPTION...] -jar FILE [--NAME=VALUE...]` with a file of the project; {SAVE_IMAGE}"
     )]
     JavaCommand,
-    #[error("cannot get the image {0}: {1}")]
+    #[error(
+        "cannot get the image {0}: {1}; --images must name an archive of `docker save` with that image"
+    )]
     Image(String, ImageError),
     #[error("the first start would run {0}; only *.sql files can be loaded")]
     InitScript(PathBuf),

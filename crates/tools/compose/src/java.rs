@@ -71,6 +71,17 @@ fn java_words(container: &Container, environment: &Variables) -> Option<Vec<Stri
 }
 
 impl Java {
+    /// Whether each word of `text` has become an option.
+    pub(crate) fn has_all(&self, text: &str) -> bool {
+        let has = |word: &str| {
+            self.options.iter().any(|option| {
+                option == word
+                    || option.strip_prefix("-D") == word.strip_prefix("--").or(Some(word))
+            })
+        };
+        text.split_whitespace().all(has)
+    }
+
     pub(crate) fn of(container: &Container, environment: &Variables) -> Result<Self, Problem> {
         let built = container
             .dockerfile

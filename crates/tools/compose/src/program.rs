@@ -1,13 +1,14 @@
 //! Decides how a container becomes an application: as a JAR on the hosts' JDK, with the hosts' nginx, or with its image.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use dujiang_api::application::paths::PathStorage;
 use dujiang_runner::image::{Image, Unpacker};
 use dujiang_runner::{ImageError, SpringProgram};
 use dujiang_service::files;
 use dujiang_types::AppId;
+use flate2::read::MultiGzDecoder;
 use tempfile::TempDir;
 
 use crate::container::{Container, platform_name, short_name};
@@ -63,16 +64,29 @@ impl<'a> Images<'a> {
         archives: &[PathBuf],
         is_dry_run: bool,
     ) -> Result<Self, Problem> {
-        let resolve = |path: &PathBuf| {
-            path.canonicalize()
-                .map_err(|error| Problem::Read(path.clone(), error))
+        let scratch =
+            tempfile::tempdir().map_err(|error| Problem::Read(std::env::temp_dir(), error))?;
+        let resolve = |(index, path): (usize, &PathBuf)| {
+            let plain = scratch.path().join(format!("{index}.tar"));
+            let resolved = if path
+                .extension()
+                .is_some_and(|extension| extension == "gz" || extension == "tgz")
+            {
+                gunzip(path, &plain).map(|()| plain)
+            } else {
+                path.canonicalize()
+            };
+            resolved.map_err(|error| Problem::Read(path.clone(), error))
         };
         Ok(Self {
             dir: &file.dir,
-            archives: archives.iter().map(resolve).collect::<Result<_, _>>()?,
+            archives: archives
+                .iter()
+                .enumerate()
+                .map(resolve)
+                .collect::<Result<_, _>>()?,
             is_dry_run,
-            scratch: tempfile::tempdir()
-                .map_err(|error| Problem::Read(std::env::temp_dir(), error))?,
+            scratch,
         })
     }
 
@@ -123,6 +137,14 @@ impl<'a> Images<'a> {
     }
 }
 
+fn gunzip(source: &Path, target: &Path) -> io::Result<()> {
+    io::copy(
+        &mut MultiGzDecoder::new(fs::File::open(source)?),
+        &mut fs::File::create(target)?,
+    )
+    .map(drop)
+}
+
 /// What the way to run a container adds to the container's own settings.
 struct Parts {
     runtime: Runtime,
@@ -157,6 +179,8 @@ fn on_hosts(container: &Container) -> Result<Parts, Problem> {
         let java = Java::of(container, &environment)?;
         let spring = SpringProgram::in_archive(&java.archive)
             .map_err(|error| Problem::Read(java.archive.clone(), error))?;
+        // The options of a variable such as `JAVA_OPTS` are among the JVM's options now.
+        environment.retain(|_, value| !(value.starts_with('-') && java.has_all(value)));
         (Runtime::Java(java), spring)
     };
 
@@ -224,6 +248,13 @@ impl Program {
             }
             parts => parts?,
         };
+        if let Runtime::Image { archive, .. } = &parts.runtime {
+            notes.push(format!(
+                "the image {} is copied to {}",
+                container.image,
+                archive.display()
+            ));
+        }
         let root = match &parts.runtime {
             Runtime::Java(java) => Root::Java(java),
             Runtime::Nginx => Root::Nginx,

@@ -150,9 +150,13 @@ fn fronts(programs: &[Program]) -> Vec<&AppId> {
             !is_front_end && program.name.as_str().contains("gateway"),
         )
     };
-    let published = programs
-        .iter()
-        .filter(|program| program.container.is_published && program.serves_http());
+    let published = programs.iter().filter(|program| {
+        program.serves_http()
+            && program
+                .ports
+                .first()
+                .is_some_and(|port| program.container.published.contains(port))
+    });
     let best = published.clone().map(rank).max();
     published
         .filter(|program| Some(rank(program)) == best)
@@ -160,10 +164,24 @@ fn fronts(programs: &[Program]) -> Vec<&AppId> {
         .collect()
 }
 
+/// Whether the program can have a client for a service of `class`. Only such a program gets an account.
+fn may_use(program: &Program, class: &str) -> bool {
+    let libraries: &[&str] = match class {
+        "mariadb" => &["mysql-", "mariadb-", "r2dbc-", "jasync-"],
+        "redis" => &["jedis-", "lettuce-", "redisson-"],
+        _ => &["kafka-clients-"],
+    };
+    !matches!(program.runtime, Runtime::Nginx)
+        && program
+            .spring
+            .as_ref()
+            .is_none_or(|spring| spring.has_library(libraries))
+}
+
 /// The only service of each class in the container's networks, or else those that the container names.
 fn used_services<'a>(program: &Program, services: &'a [Service]) -> Vec<&'a Service> {
     let reached = services.iter().filter(|service| {
-        !matches!(program.runtime, Runtime::Nginx) && program.container.reaches(&service.container)
+        may_use(program, &service.spec.class) && program.container.reaches(&service.container)
     });
     let is_used = |service: &&Service| {
         let is_linked = program
@@ -196,8 +214,8 @@ fn runtime(program: &Program, root: &Path, settings: &mut Settings<'_>) -> Appli
     let variables = program
         .environment
         .iter()
-        .filter_map(|(name, value)| Some((name, settings.variable(name, value)?)));
-    application.set("env", BTreeMap::from_iter(variables));
+        .filter_map(|(name, value)| Some((name.clone(), settings.variable(name, value)?)));
+    let mut variables: Texts = variables.collect();
 
     let mut java = BTreeMap::new();
     if program.spring.is_some()
@@ -212,11 +230,22 @@ fn runtime(program: &Program, root: &Path, settings: &mut Settings<'_>) -> Appli
         Runtime::Java(jar) => {
             java.insert("archive", json!(relative(&jar.archive, root)));
             java.extend(jar.version.map(|version| ("version", json!(version))));
-            let options: Vec<String> = jar
-                .options
-                .iter()
-                .map(|option| settings.word(option))
-                .collect();
+            let mut options = Vec::new();
+            for option in jar.options.iter().map(|option| settings.word(option)) {
+                // Every user of a host can read a process's arguments, and Spring reads a variable like a property.
+                match option
+                    .strip_prefix("-D")
+                    .and_then(|setting| setting.split_once('='))
+                {
+                    Some((name, value)) if value.starts_with("$(") && program.spring.is_some() => {
+                        variables.insert(
+                            name.to_uppercase().replace(['.', '-'], "_"),
+                            value.to_owned(),
+                        );
+                    }
+                    _ => options.push(option),
+                }
+            }
             java.extend((!options.is_empty()).then(|| ("options", json!(options))));
         }
         Runtime::Nginx => application.front_end = Some(FlowMap(Texts::new())),
@@ -235,6 +264,7 @@ fn runtime(program: &Program, root: &Path, settings: &mut Settings<'_>) -> Appli
             }
         }
     }
+    application.set("env", variables);
     application.set("java", java);
     application
 }

@@ -75,7 +75,10 @@ impl Storage {
                 let is_empty = !source.is_file() && children(source).is_empty();
                 let has_archive =
                     matches!(root, Root::Java(java) if java.archive.starts_with(source));
-                if is_empty && is_read {
+                if !source.exists() && target.extension().is_some_and(|extension| extension != "d")
+                {
+                    Err(Problem::Missing(source.clone()))
+                } else if is_empty && is_read {
                     Ok(())
                 } else if is_empty {
                     self.write(target, PathStorage::Volume, root)

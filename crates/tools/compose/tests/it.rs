@@ -1,5 +1,7 @@
 //! Translates made-up projects. `tests/platform/runtime/compose.py` has the cases that need images.
 
+#![cfg(test)]
+
 use std::fs;
 use std::io::{Cursor, Write as _};
 
@@ -37,6 +39,8 @@ impl Project {
             ),
             ("BOOT-INF/classes/application.properties", settings),
             ("BOOT-INF/lib/tomcat-embed-core-11.jar", ""),
+            ("BOOT-INF/lib/mysql-connector-j-9.jar", ""),
+            ("BOOT-INF/lib/lettuce-core-7.jar", ""),
         ] {
             jar.start_file(name, SimpleFileOptions::default()).unwrap();
             jar.write_all(text.as_bytes()).unwrap();
@@ -130,8 +134,8 @@ fn programs_become_applications() {
     let expected = json!([{
         "name": "shop-orders",
         "java": {"archive": "orders/target/orders-1.0.jar", "version": 17, "keep_jdbc_url": true,
-            "options": ["-Xmx256m", "-Dspring.datasource.password=$(MYSQL_PASSWORD)"]},
-        "env": {"BRANCH": "007", "MODE": "off", "GREETING": "你好 $$(name)", "TZ": "Asia/Shanghai", "JAVA_OPTS": "-Xmx256m",
+            "options": ["-Xmx256m"]},
+        "env": {"BRANCH": "007", "MODE": "off", "GREETING": "你好 $$(name)", "TZ": "Asia/Shanghai", "SPRING_DATASOURCE_PASSWORD": "$(MYSQL_PASSWORD)",
             "DB_USER": "$(MYSQL_USER)", "DB_PASSWORD": "$(MYSQL_PASSWORD)", "REPORT_DB_PASSWORD": "$(secret.report-db-password)",
             "XXL_JOB_EXECUTOR_ADDRESS": "http://shop-orders:9999/"},
         "uses": {"cache": "redis", "db": "mariadb"},
@@ -235,7 +239,7 @@ fn each_untranslatable_container_is_named() {
         ("{ image: rabbitmq:4-management }", "does not run rabbitmq"),
         (
             "{ build: ../orders, network_mode: host, cap_add: [NET_ADMIN] }",
-            "`cap_add`, `network_mode` cannot",
+            "`cap_add`, `network_mode` is",
         ),
         ("{ build: ../orders, ports: [53/udp] }", "ports: 53/udp"),
         (
@@ -255,6 +259,10 @@ fn each_untranslatable_container_is_named() {
             "MISSING has no value",
         ),
         ("{ build: ../fonts }", "`RUN apt-get install fontconfig`"),
+        (
+            "{ image: nginx, volumes: ['./a.conf:/etc/nginx/conf.d/a.conf:ro'] }",
+            "a.conf is missing",
+        ),
         ("{ build: ../node }", "`FROM node:26`"),
         ("{ build: ../unbuilt }", "orders-*.jar is missing"),
         (
@@ -294,4 +302,18 @@ fn containers_cannot_share_lasting_files_or_a_name() {
         "{error}"
     );
     assert!(error.contains("b: shop-orders is also the name"), "{error}");
+}
+
+#[test]
+fn names_fit_the_platform_and_only_published_ports_get_a_hostname() {
+    let compose = "services:
+  mysql: { image: mysql }
+  kafka: { image: apache/kafka }
+  orders: { build: ../orders, ports: [9999], environment: [SPRING_APPLICATION_NAME=orders-of-the-province-with-a-long-name] }";
+    let application = applications(&Project::new().translate(compose).unwrap())[0].take();
+
+    assert_eq!(application["name"], "orders-of-the-province-with-a");
+    assert_eq!(application["uses"], json!({"mysql-db": "mariadb"}));
+    assert_eq!(application["aliases"]["mysql"], "mysql-db");
+    assert_eq!(application.get("hostnames"), None);
 }

@@ -122,7 +122,7 @@ fn script(application: &Application, access: ServiceAccess) -> ApiResult<Vec<Str
     if command.is_empty() {
         let name = application.name();
         return Err(rejected(format!(
-            "{name} has no script for this; if its class has one now, run `dujiang service update {name}`"
+            "{name} has no script for this; for MariaDB, run `dujiang service update {name}`, and for another engine, use `dujiang port-forward`"
         )));
     }
 

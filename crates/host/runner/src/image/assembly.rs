@@ -1,6 +1,8 @@
 //! Unpacks an application's `root_image` into its release, and derives the fields that the image decides.
 
-use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::{fs, io};
 
 use dujiang_api::application::instances::{IMAGE_DIR, IMAGE_VARIABLES_FILE};
 use dujiang_release::java::JAVA_DIR;
@@ -28,6 +30,8 @@ pub(crate) fn assemble(
         dir.join(IMAGE_VARIABLES_FILE),
         json!(image.variables()).to_string(),
     )?;
+
+    add_time_zones(&dir.join(IMAGE_DIR))?;
 
     let mut project = project.clone();
     project
@@ -74,4 +78,21 @@ pub(crate) fn assemble(
         .document
         .insert("command".to_owned(), json!(command));
     Assembly::derive(project.document, dir)
+}
+
+/// Without these files, the C library would silently take the zone in `TZ` for UTC.
+fn add_time_zones(root: &Path) -> io::Result<()> {
+    let (share, zones) = (root.join("usr/share"), root.join("usr/share/zoneinfo"));
+    if zones.symlink_metadata().is_ok() || share.is_symlink() || root.join("usr").is_symlink() {
+        return Ok(());
+    }
+
+    fs::create_dir_all(&share)?;
+    let status = Command::new("cp")
+        .args(["-R", "/usr/share/zoneinfo"])
+        .arg(share)
+        .status()?;
+    status.success().then_some(()).ok_or_else(|| {
+        io::Error::other("cannot copy /usr/share/zoneinfo; the host needs the package tzdata")
+    })
 }

@@ -26,12 +26,10 @@ exec bash -o pipefail -c '"$0" "$@" 2>&1 | tee "$TMPDIR/maven.log"' $maven"#;
 pub(crate) fn step(applications: &[Project], dir: &Path) -> Option<BuildStep> {
     let needs_maven = |project: &&Project| {
         let module = dir.join(project.module.as_deref().unwrap_or_default());
-        let archive = project.java.as_ref().and_then(|java| java.archive.as_ref());
-        let is_ready = archive.is_some_and(|name| !name.starts_with("target/"));
         project.java.is_some()
             && project.build.is_none()
-            && project.image.is_none()
-            && !is_ready
+            && !project.has_image()
+            && project.ready_archive().is_none()
             && module.join(POM_FILE).is_file()
     };
     let built: Vec<&Project> = applications.iter().filter(needs_maven).collect();

@@ -7,6 +7,7 @@ pub(crate) mod gradle;
 pub(crate) mod in_image;
 pub(crate) mod jdk;
 pub(crate) mod maven;
+pub(crate) mod packaged_secrets;
 mod program;
 mod spring;
 #[cfg(test)]

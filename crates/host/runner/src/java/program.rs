@@ -93,6 +93,11 @@ impl SpringProgram {
         self.libraries.iter().map(String::as_str).collect()
     }
 
+    /// Whether the file name of a library starts with one of `prefixes`.
+    pub fn has_library(&self, prefixes: &[&str]) -> bool {
+        spring::has_any(&self.library_names(), prefixes)
+    }
+
     /// Whether the program serves HTTP.
     pub fn has_web_server(&self) -> bool {
         spring::has_web_server(&self.library_names())

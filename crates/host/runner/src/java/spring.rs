@@ -76,12 +76,17 @@ pub(super) struct Defaults {
     pub(super) is_worker: bool,
 }
 
-fn has_any(libraries: &[&str], prefixes: &[impl AsRef<str>]) -> bool {
+pub(super) fn has_any(libraries: &[&str], prefixes: &[impl AsRef<str>]) -> bool {
     prefixes.iter().any(|prefix| {
         libraries
             .iter()
             .any(|name| name.starts_with(prefix.as_ref()))
     })
+}
+
+/// Spring reads `SERVER_FORWARD_HEADERS_STRATEGY` and `server.forward-headers-strategy` as the same property.
+pub(super) fn property(name: &str) -> String {
+    name.replace(['_', '.', '-'], "").to_lowercase()
 }
 
 pub(super) fn has_web_server(libraries: &[&str]) -> bool {
@@ -136,8 +141,6 @@ pub(super) fn defaults(
         }
     }
 
-    // Spring reads `SERVER_FORWARD_HEADERS_STRATEGY` and `server.forward-headers-strategy` as the same property.
-    let property = |name: &str| name.replace(['_', '.', '-'], "").to_lowercase();
     let overridden: BTreeSet<String> = project.env.keys().map(|name| property(name)).collect();
 
     // If rules disagree, as with two databases, a guess could send writes to the wrong database.

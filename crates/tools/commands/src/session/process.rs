@@ -18,6 +18,9 @@ use super::ended;
 use crate::context::shutdown_signal;
 use crate::output;
 
+/// Ends the input of a terminal. After an unfinished line, the first one only ends that line.
+const CTRL_D: u8 = 4;
+
 /// What the remote process reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Input {
@@ -124,7 +127,10 @@ async fn send_input(mut remote: impl AsyncWrite + Unpin, input: Input) -> io::Re
             message.write(&mut remote).await?;
         }
         message = tokio::select! {
-            Some(chunk) = chunks.recv() => Some(Message::Input(chunk?)),
+            Some(chunk) = chunks.recv() => Some(match chunk? {
+                data if data.is_empty() && input == Input::Terminal => Message::Input(vec![CTRL_D; 2]),
+                data => Message::Input(data),
+            }),
             _ = resized.recv() => size(),
         };
     }

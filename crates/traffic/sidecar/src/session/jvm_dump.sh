@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Writes the dump $1, `threads` or `heap`, of the sandbox's largest JVM to standard output.
 fail() {
     echo "$1" >&2
@@ -5,7 +6,7 @@ fail() {
 }
 
 command -v jattach > /dev/null || fail "the host has no jattach; an operator must run apt-get install jattach"
-pid= resident_kib=0
+pid='' resident_kib=0
 for dir in /proc/[0-9]*; do
     grep -qs '/libjvm\.so' "$dir/maps" || continue
     kib=$(sed -n 's/^RssAnon:[^0-9]*\([0-9]*\).*/\1/p' "$dir/status")

@@ -8,7 +8,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};
-use dujiang_release::java::{GRADLE_FILES, POM_FILE, build_files};
+use dujiang_release::java::{GRADLE_FILES, POM_FILE};
 use dujiang_release::job::SOURCE_FILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_types::Failure;
@@ -20,6 +20,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 pub(super) struct Source {
     dir: PathBuf,
     names: Vec<String>,
+    /// Whether Maven or Gradle builds one of the applications.
+    has_java_build: bool,
     scratch: TempDir,
     /// The path of the file that was modified last, relative to the project.
     pub(super) last_modified: PathBuf,
@@ -59,6 +61,12 @@ impl Source {
             .map_or_default(PathBuf::from);
         Ok(Self {
             dir: dir.to_owned(),
+            has_java_build: applications.iter().any(|project| {
+                let is_there = project
+                    .ready_archive()
+                    .is_some_and(|name| dir.join(name).is_file());
+                project.module.is_some() || project.needs_java_command() && !is_there
+            }),
             names,
             scratch,
             last_modified,
@@ -96,16 +104,14 @@ impl Source {
 
     /// The files of an application that needs no build, without the large archives of the other applications.
     fn names_if_ready(&self, project: &Project) -> Option<Vec<String>> {
-        let manifests = build_files().chain(["package.json", "requirements.txt"]);
-        let is_ready_archive = project.is_derived
-            && project
-                .java
-                .as_ref()
-                .is_some_and(|java| java.archive.is_some())
-            && !{ manifests }.any(|name| self.dir.join(name).exists());
+        let has_packages = ["package.json", "requirements.txt"]
+            .iter()
+            .any(|name| self.dir.join(name).exists());
+        let is_ready_archive =
+            project.is_derived && project.ready_archive().is_some() && !has_packages;
         let is_ready =
             is_ready_archive || project.root_image.is_some() || project.front_end.is_some();
-        if !is_ready || project.has_own_steps() || project.module.is_some() {
+        if !is_ready || project.has_own_steps() || self.has_java_build {
             return None;
         }
 
@@ -127,7 +133,9 @@ impl Source {
 fn declared(project: &Project, dir: &Path) -> Vec<PathBuf> {
     let module = Path::new(project.module.as_deref().unwrap_or_default());
     let archive = project.java.iter().flat_map(|java| &java.archive);
-    let archive = archive.filter(|name| !is_maven_output(&dir.join(module), name));
+    let archive = archive.filter(|name| {
+        project.ready_archive().is_some() || !is_maven_output(&dir.join(module), name)
+    });
     let names = project
         .files
         .iter()
