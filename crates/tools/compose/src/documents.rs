@@ -26,12 +26,8 @@ pub(crate) fn select(
         .iter()
         .map(|program| program.name.to_string())
         .collect();
-    let mut databases = services
-        .iter()
-        .filter(|service| service.spec.class == "mariadb");
-    let database = databases.next().filter(|_| databases.next().is_none());
     let mut shared = Vec::new();
-    for (key, mut text) in export.documents.clone() {
+    for (key, text) in export.documents.clone() {
         let data_id = key.split_once('/').unwrap_or_default().1;
         let owner = export.owner(&key, &names);
 
@@ -51,20 +47,7 @@ pub(crate) fn select(
                 "{data_id}: left out, because it has secrets and no application names it"
             ));
             export.documents.remove(&key);
-            continue;
         }
-
-        // Such a URL was written for a developer's machine, and fails in Docker too.
-        for local in ["//localhost:3306/", "//127.0.0.1:3306/"] {
-            if let Some(database) = database.filter(|_| text.contains(local)) {
-                text = text.replace(local, &format!("//{}:3306/", database.name));
-                notes.push(format!(
-                    "{data_id}: its database is now on {} instead of localhost",
-                    database.name
-                ));
-            }
-        }
-        export.documents.insert(key, text);
     }
     Ok((export, shared))
 }

@@ -189,7 +189,7 @@ fn engines_become_services_with_their_data() {
         "USE `shop`;\nCREATE TABLE 订单 (id int);\n;\nUSE `shop`;\ncreate database if not exists `re-ports`;\nuse `re-ports`\n;\n-- Dump completed\n"
     );
 
-    let documents = json!({"G/common-dev.yml": "password: a1", "G/shop-orders-dev.yml": "url: jdbc:mysql://db:3306/shop"});
+    let documents = json!({"G/common-dev.yml": "password: a1", "G/shop-orders-dev.yml": "url: jdbc:mysql://localhost:3306/shop"});
     assert_eq!(
         (json!(plan.documents.documents), json!(plan.shared)),
         (documents, json!(["common-dev.yml"]))
