@@ -1,6 +1,7 @@
 # One RabbitMQ node. The host needs Debian's package rabbitmq-server. Before the deployment, run
 # `dujiang secret set rabbitmq password`. Clients connect to rabbitmq:5672, as the user `app` with that password.
 name: rabbitmq
+owner: middleware
 data_centers: [chengdu-1]
 cpu_millis: 1000
 memory_mib: 512

@@ -1,6 +1,7 @@
 # RocketMQ 5's name server and one broker. Copy the directory `lib` of RocketMQ's distribution beside this file.
 # Clients use the name server rocketmq:9876. Every application that lists rocketmq in `uses` can use every topic.
 name: rocketmq
+owner: middleware
 data_centers: [chengdu-1]
 cpu_millis: 1000
 memory_mib: 1536

@@ -1,6 +1,7 @@
 # One Seata 2.0 server, which keeps its transactions in files. Copy the JARs of Seata's distribution into `lib`, beside this file.
 # Clients set seata.registry.type=file and seata.service.grouplist.default=seata:8091.
 name: seata
+owner: middleware
 data_centers: [chengdu-1]
 cpu_millis: 1000
 memory_mib: 1024

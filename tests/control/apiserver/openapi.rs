@@ -58,7 +58,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 138);
+    assert_eq!(operations, 139);
 }
 
 #[tokio::test]

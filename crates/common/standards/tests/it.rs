@@ -103,6 +103,9 @@ fn templates_examples_and_applications_comply() {
             report
                 .findings
                 .iter()
+                // Each of these recipes has one member, as its page warns.
+                .filter(|finding| !(finding.to_string().starts_with("middleware/")
+                    && finding.to_string().ends_with("[two-data-centers]")))
                 // Only a build of an example lists all of its libraries.
                 .filter(|finding| finding.kind != "Sbom" || !finding.not_examined)
                 .map(ToString::to_string)

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 use crate::application::member_set::MemberSetSpec;
 use crate::backup::file_backup::FileBackup;
 use crate::operation::Target;
+use crate::operation::session::ServiceAccess;
 use crate::{Condition, Resource, params};
 
 /// The condition that is true while a write of an application can commit.
@@ -300,6 +301,13 @@ params! {
         pub service: AppId,
         /// The dump's SHA-256 in hexadecimal, which binds an approval to its content.
         pub sha256: String,
+    }
+    /// Gives the requester an account in a service for one session, or a dump of the service's data.
+    OpenServiceSession = "service-session", |params| service_target(&params.service), {
+        /// The name of the service.
+        pub service: AppId,
+        /// What the requester may do.
+        pub access: ServiceAccess,
     }
     /// Replaces one member by a member with an empty volume, which copies the data from the other members.
     ReplaceMember = "replace-member", |params| application_target(&params.application), {

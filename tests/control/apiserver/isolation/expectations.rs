@@ -204,6 +204,7 @@ pub(super) const DENIED: &[&str] = &[
     "GET /v1/artifacts/{id}/index",
     "POST /v1/applications/{name}/database-credentials",
     "GET /v1/applications/{name}/reports/{report}",
+    "GET /v1/applications/{name}/operations/{id}/connection",
     "GET /v1/applications/{name}/operations/{id}/output",
     "POST /v1/applications/{name}/operations/{id}/cancel",
     "GET /v1/applications/{name}/masking",

@@ -4,9 +4,9 @@ use dujiang_access::Action;
 use dujiang_api::application::{Application, ApplicationSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::session::{
-    OpenServiceSession, ServiceAccess, SessionPlace, SessionPurpose, SessionRequest,
+    ServiceAccess, SessionPlace, SessionPurpose, SessionRequest,
 };
-use dujiang_api::service::ServiceSpec;
+use dujiang_api::service::{OpenServiceSession, ServiceSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::require_live;

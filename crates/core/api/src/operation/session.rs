@@ -16,7 +16,6 @@ use utoipa::ToSchema;
 use crate::application::ApplicationSpec;
 use crate::application::instances::InstanceTemplate;
 use crate::operation::Target;
-use crate::service::ServiceSpec;
 use crate::{Kind as _, params};
 
 /// The value of the header `Upgrade` in a request for a connection of a session.
@@ -37,13 +36,6 @@ params! {
         /// Seconds after which the session ends; one hour by default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub timeout_s: Option<u32>,
-    }
-    /// Gives the requester an account in a service for one session, or a dump of the service's data.
-    OpenServiceSession = "service-session", |params| Target::new(ServiceSpec::PLURAL, params.service.as_str()), {
-        /// The name of the service.
-        pub service: AppId,
-        /// What the requester may do.
-        pub access: ServiceAccess,
     }
 }
 

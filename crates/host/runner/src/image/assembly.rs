@@ -72,7 +72,7 @@ pub(crate) fn assemble(
     }
 
     if image.has_jvm() {
-        return in_image::assemble(&project, dir, &image, &command);
+        return in_image::assemble(&project, dir, &image.files, &image.variables(), &command);
     }
     project
         .document

@@ -1,7 +1,8 @@
 //! Gives a JVM in a root image the defaults of a Java application.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dujiang_api::application::instances::IMAGE_DIR;
 use dujiang_release::java::JAVA_DIR;
@@ -12,19 +13,20 @@ use super::assembly::{default_options, derive_fields};
 use super::{SpringProgram, spring};
 use crate::assembly::Assembly;
 use crate::error::RunError;
-use crate::image::Image;
 
 /// Every JVM reads this variable, whatever script starts the JVM.
 const OPTIONS_VARIABLE: &str = "JAVA_TOOL_OPTIONS";
 
-/// Derives the application in `dir` that runs `command` in `image`. `project` has the image's other settings already.
+/// Derives the application in `dir` that runs `command` in an image with these `files` and `variables`.
+/// `project` has the image's other settings already.
 pub(crate) fn assemble(
     project: &Project,
     dir: &Path,
-    image: &Image,
+    files: &[PathBuf],
+    variables: &BTreeMap<String, String>,
     command: &[String],
 ) -> Result<Assembly, RunError> {
-    let found = SpringProgram::among(&image.files)?;
+    let found = SpringProgram::among(files)?;
     let defaults = found.as_ref().map_or_default(|program| {
         spring::defaults(project, &program.library_names(), &program.configuration)
     });
@@ -48,7 +50,6 @@ pub(crate) fn assemble(
     // An image can have a JVM that is older than these options.
     let mut options = vec!["-XX:+IgnoreUnrecognizedVMOptions".to_owned()];
     options.extend(default_options(project));
-    let variables = image.variables();
     options.extend(
         project
             .env

@@ -81,7 +81,8 @@ fn spring_boot_module_becomes_an_ordinary_project() {
     let template = web.project.template();
     assert_eq!(
         template.args[1..].join(" "),
-        "-XX:MaxRAMPercentage=56.0 -Xss1m -cp .java/app org.springframework.boot.loader.launch.JarLauncher"
+        "-XX:+HeapDumpOnOutOfMemoryError -XX:HeapDumpPath=/tmp/out-of-memory.hprof \
+         -XX:MaxRAMPercentage=56.0 -Xss1m -cp .java/app org.springframework.boot.loader.launch.JarLauncher"
     );
     assert_eq!(template.start_timeout_s, Some(300));
     assert_eq!(

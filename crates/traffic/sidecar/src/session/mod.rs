@@ -3,10 +3,8 @@
 mod out_of_memory;
 mod process;
 
-use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::sync::{Arc, Weak};
 
 use dujiang_api::operation::session::{JvmDump, SessionPurpose};
@@ -21,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 pub(crate) use self::out_of_memory::DumpKeeper;
-use self::process::Process;
+use self::process::{Prepared, Process};
 use crate::context::RETRY_DELAY;
 
 /// The access to one sandbox.
@@ -35,9 +33,6 @@ pub(crate) struct Sessions {
     /// For a member, the address from which its server expects clients, and the server's own address.
     pub(crate) member_addresses: Option<(Ipv4Addr, Ipv4Addr)>,
 }
-
-/// A command, and the namespace that must stay open until the command has started.
-type Prepared = (Command, Option<File>);
 
 impl Sessions {
     /// Starts to accept the agent's connections, in a task of `endpoints`.

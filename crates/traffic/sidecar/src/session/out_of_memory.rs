@@ -20,7 +20,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::{Prepared, Sessions};
+use super::Sessions;
+use super::process::Prepared;
 
 /// The share of the memory limit at which the dumps are taken.
 const DUMP_PERCENT: u64 = 95;

@@ -17,7 +17,8 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use super::Prepared;
+/// A command, and the namespace that must stay open until the command has started.
+pub(super) type Prepared = (std::process::Command, Option<File>);
 
 /// How long the output may pause after the exit. A process in the background can keep the output open forever.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);

@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use dujiang_api::operation::session::{OpenServiceSession, ServiceAccess, SessionAccount};
+use dujiang_api::operation::session::{ServiceAccess, SessionAccount};
+use dujiang_api::service::OpenServiceSession;
 use dujiang_client::Client;
 use dujiang_service::files;
 use dujiang_types::{AppId, Failure};
