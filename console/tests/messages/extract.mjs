@@ -8,7 +8,7 @@ const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 
 /** These report to a terminal or to an application's clients, not through the control API. */
 const NOT_IN_CONSOLE =
-  /^crates\/(traffic(?!\/sidecar\/src\/ingress\/health)|tools\/(cli|commands|install|diskimage)|migration\/mainframe|core\/routing|common\/(client(?!\/src\/tasks)|launcher|outbox|service\/src\/s3))\/|(types\/src\/(failure|duration)|local\/src\/(data_dir|os_user))\.rs|\/tests\/|(tests?|testing|fixtures?|conformance|src\/metrics|apiserver\/src\/openapi)\.rs/;
+  /^crates\/(traffic(?!\/sidecar\/src\/ingress\/health)|tools\/(cli|commands|compose|install|diskimage)|migration\/mainframe|core\/routing|common\/(client(?!\/src\/tasks)|launcher|outbox|service\/src\/s3))\/|(types\/src\/(failure|duration)|local\/src\/(data_dir|os_user))\.rs|\/tests\/|(tests?|testing|fixtures?|conformance|src\/metrics|apiserver\/src\/openapi)\.rs/;
 
 const PROSE = /(^|[ (])[A-Za-z][a-z]+[,:;]? | [a-z]{2,}\)?$/;
 const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE|CASE|AND|AS)\b|^\w+\(|^(select|insert|pragma) .*[_(?]|^\w+ = |\b(sum|max) by\b|\) unless on \(/;
