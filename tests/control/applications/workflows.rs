@@ -86,7 +86,9 @@ impl Case for ProcessCase {
         match self.kind.as_str() {
             "exec" => json!({"application": application, "command": ["echo"]}),
             "restart" => json!({"application": application}),
-            "session" => json!({"application": application, "purpose": {"port": 8080}}),
+            "session" => {
+                json!({"application": application, "purpose": {"process": {"command": ["sh"]}}})
+            }
             _ => json!({"application": application, "process": "report"}),
         }
     }
@@ -201,7 +203,8 @@ async fn each_tick_runs_once_and_old_runs_are_deleted() {
 #[ignore = "extended: starts a control plane"]
 async fn only_the_requester_connects_and_only_while_the_session_lasts() {
     let case = Box::pin(setup("session")).await;
-    let params = json!({"application": id(APPLICATION), "purpose": {"dump": "heap"}});
+    let params =
+        json!({"application": id(APPLICATION), "purpose": {"process": {"command": ["sh"]}}});
     let operation = case.hosts.run(&case.server, "session", params).await;
 
     let path = format!(
