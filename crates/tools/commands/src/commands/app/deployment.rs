@@ -83,6 +83,9 @@ impl Deployment<'_> {
                 .in_time(deploy::wait_for_build(self.client, &run))
                 .await?
                 .fingerprints;
+            if source.is_partial(project) {
+                fingerprints.retain(|name, _| name == project.name.as_str());
+            }
             if !self.skips(project, &fingerprints).await? {
                 runs.insert(project.name.clone(), run);
             }

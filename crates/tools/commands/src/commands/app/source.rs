@@ -102,6 +102,11 @@ impl Source {
         Ok(archive)
     }
 
+    /// Whether the upload for `project` may lack files of the other applications.
+    pub(super) fn is_partial(&self, project: &Project) -> bool {
+        self.names_if_ready(project).is_some()
+    }
+
     /// The files of an application that needs no build, without the large archives of the other applications.
     fn names_if_ready(&self, project: &Project) -> Option<Vec<String>> {
         let has_packages = ["package.json", "requirements.txt"]
