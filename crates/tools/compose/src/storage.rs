@@ -54,10 +54,13 @@ impl Storage {
 
         for volume in &container.volumes {
             let target = &volume.target;
-            if !["/etc/localtime", "/etc/timezone", "/tmp"]
+            // Each sandbox has the time zone and a `/tmp`. A volume with lasting files cannot lie there, and is refused.
+            let is_provided = ["/etc/localtime", "/etc/timezone"]
                 .iter()
                 .any(|own| target.starts_with(own))
-            {
+                || target.starts_with("/tmp")
+                    && (is_temporary(target) || volume.source == Source::Temporary);
+            if !is_provided {
                 storage.add(volume, root)?;
             }
         }

@@ -263,6 +263,10 @@ fn each_untranslatable_container_is_named() {
             "{ image: nginx, volumes: ['./a.conf:/etc/nginx/conf.d/a.conf:ro'] }",
             "a.conf is missing",
         ),
+        (
+            "{ build: ../orders, volumes: [scratch:/tmp, uploads:/tmp/uploads] }",
+            "/tmp/uploads overlaps /tmp",
+        ),
         ("{ build: ../node }", "`FROM node:26`"),
         ("{ build: ../unbuilt }", "orders-*.jar is missing"),
         (
