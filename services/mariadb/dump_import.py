@@ -42,7 +42,7 @@ SKIPPED = re.compile(
     re.I,
 )
 ALLOWED = re.compile(rb"(?:SET|CREATE|DROP|ALTER|COMMIT|BEGIN|START TRANSACTION|(?:DO|SELECT) SETVAL)\b", re.I)
-# What a script that a person has written does besides. The number of rows then no longer follows from the text.
+# Statements that mysqldump does not write. With any of them, the text does not determine the number of rows.
 CHANGES_ROWS = re.compile(rb"(?:INSERT|REPLACE|UPDATE|DELETE|TRUNCATE|CALL|RENAME)\b", re.I)
 CREATE_TABLE = re.compile(rb"CREATE (?:OR REPLACE )?TABLE (?:IF NOT EXISTS )?(" + NAME + rb")", re.I)
 # MariaDB's dumps contain the values of generated columns, which the server computes again.

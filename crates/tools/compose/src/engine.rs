@@ -61,7 +61,7 @@ pub struct Service {
     pub spec: ServiceSpec,
     /// The scripts of the container's first start, as one dump.
     pub dump: Option<String>,
-    /// Those of the scripts that have Nacos's documents.
+    /// The scripts that have Nacos's documents.
     pub(crate) nacos_sql: String,
     pub(crate) container: Container,
 }
