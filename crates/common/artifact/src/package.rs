@@ -12,7 +12,8 @@ use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use dujiang_release::project::{Project, is_inside};
+use dujiang_api::application::paths::is_inside;
+use dujiang_release::project::Project;
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
 use crate::error::{ArtifactError, file_error};

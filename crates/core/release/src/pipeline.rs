@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::Cohort;
+use dujiang_api::application::paths::is_inside;
 use dujiang_api::operation::command::DrillCommands;
 use dujiang_api::resource::Empty;
 use dujiang_api::resource::kind::qualify;
@@ -19,7 +20,6 @@ use utoipa::ToSchema;
 use crate::analysis::AnalysisSpec;
 use crate::dora::Deployment;
 use crate::drill::validate_commands;
-use crate::project::is_inside;
 
 /// The name of the pipeline secret that signs webhooks. Build steps do not get this secret.
 pub const WEBHOOK_SECRET: &str = "WEBHOOK_SECRET";

@@ -8,7 +8,7 @@ use dujiang_api::application::features::{
 };
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::member_set::MemberSetSpec;
-use dujiang_api::application::paths::Paths;
+use dujiang_api::application::paths::{Paths, is_inside};
 use dujiang_api::application::process::WEB;
 use dujiang_api::application::route::RouteRule;
 use dujiang_api::postgres::options::DatabaseOptions;
@@ -237,11 +237,6 @@ impl BuildStep {
 
 fn default_timeout_s() -> u64 {
     600
-}
-
-/// Whether a path is relative, and has no `.` or `..` component.
-pub fn is_inside(path: &str) -> bool {
-    !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 impl Project {

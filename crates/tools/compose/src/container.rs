@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
+use dujiang_api::application::NAME_LEN_MAX;
 use dujiang_types::AppId;
 use serde_json::{Map, Value};
 
@@ -11,7 +12,6 @@ use crate::error::Problem;
 use crate::file::{Entry, File, read_text};
 use crate::variables::{self, Unset, Variables, expand};
 
-const NAME_LEN_MAX: usize = 32;
 /// Fields whose purpose the platform serves by itself.
 #[rustfmt::skip]
 const IGNORED: &[&str] = &[

@@ -42,6 +42,10 @@ use crate::postgres::options::DatabaseOptions;
 use crate::resource::finalizers::FINAL_BACKUP_FINALIZER;
 use crate::telemetry::Slo;
 
+/// The longest name of an application outside the built-in scope. The limit leaves room in a DNS label for the scope's
+/// tag, and for the suffixes in the names of units and failovers.
+pub const NAME_LEN_MAX: usize = 32;
+
 /// An `Application` resource: a service that the platform runs and routes requests to.
 pub type Application = Resource<ApplicationSpec, ApplicationStatus>;
 

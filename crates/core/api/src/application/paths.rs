@@ -109,6 +109,11 @@ impl Location {
     }
 }
 
+/// Whether a path is relative, and has no `.` or `..` component.
+pub fn is_inside(path: &str) -> bool {
+    !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+}
+
 /// Resolves a key of `mounts`. Without an image, a mount can also replace nginx's pages, or add a directory to `/etc`.
 /// A name in `/etc` must have no dot, because root reads files such as `ld.so.preload` while it starts the program.
 pub fn mount_target(text: &str, image_workdir: Option<&str>) -> Result<PathBuf, PathError> {

@@ -8,6 +8,7 @@ use dujiang_types::validation::{join, suggestion};
 use dujiang_types::{FieldErrors, ObjectMeta, ScopeLevel};
 use jiff::Timestamp;
 
+use crate::application::NAME_LEN_MAX;
 use crate::application::instances::{
     ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceSet,
 };
@@ -25,9 +26,6 @@ use crate::{AccessClass, Kind, Reference, ResourceSet};
 /// The size limit of an instance template as JSON. The template is passed in one environment variable, which Linux
 /// limits to 128 KiB.
 const TEMPLATE_BYTES_MAX: usize = 126 << 10;
-/// The longest name of an application outside the built-in scope. The limit leaves room in a DNS label for the scope's
-/// tag, and for the suffixes in the names of units and failovers.
-const NAME_LEN_MAX: usize = 32;
 /// The maximum number of routes of an application, which bounds the gateway's work per request. The limit also applies
 /// to services and jobs.
 const ROUTES_MAX: usize = 64;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use dujiang_types::FieldErrors;
 
 use crate::application::ApplicationSpec;
-use crate::application::paths::{PATHS_MAX, mount_target};
+use crate::application::paths::{PATHS_MAX, is_inside, mount_target};
 
 const PORTS_MAX: usize = 16;
 const ALIASES_MAX: usize = 256;
@@ -18,10 +18,6 @@ const SIDECAR_PORTS: [RangeInclusive<u16>; 6] = [
     18_079..=18_079,
     18_081..=18_299,
 ];
-
-fn is_relative(path: &str) -> bool {
-    !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
-}
 
 pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     let needs_sandbox = [
@@ -43,7 +39,7 @@ pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         "`root_image` and `mounts` need a release; use `dujiang app deploy`",
     );
 
-    let is_directory = |path: &str| path == "/" || path.strip_prefix('/').is_some_and(is_relative);
+    let is_directory = |path: &str| path == "/" || path.strip_prefix('/').is_some_and(is_inside);
     errors.require(
         spec.workdir
             .as_deref()
@@ -65,7 +61,7 @@ fn validate_mounts(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             errors.add(&field, error.to_string());
         }
         errors.require(
-            is_relative(source),
+            is_inside(source),
             &field,
             format!("{source:?} is not a relative path without `.` and `..`"),
         );

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read, Seek};
 use std::path::Path;
 
+use dujiang_api::application::paths::is_inside;
 use dujiang_artifact::{PACKAGE_BYTES_MAX, sha256};
-use dujiang_release::project::is_inside;
 use dujiang_service::files;
 use zip::ZipArchive;
 

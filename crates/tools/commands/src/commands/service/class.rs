@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use dujiang_api::Kind as _;
+use dujiang_api::application::paths::is_inside;
 use dujiang_api::service::ServiceClassSpec;
-use dujiang_release::project::is_inside;
 use dujiang_service::text_file;
 use dujiang_types::Failure;
 use serde_json::{Map, Value};
