@@ -31,7 +31,7 @@ SET enable_seqscan = off
 AS $$
 BEGIN
     RETURN coalesce((SELECT amount_minor FROM archived_balances WHERE account = of_account AND last_day < day), 0)
-        + coalesce((SELECT sum(amount_minor) FROM account_entries WHERE account = of_account AND booking_day < day), 0);
+        + coalesce((SELECT sum(amount_minor) FROM next_entries(of_account, '-infinity', 0, day - 1, NULL)), 0);
 END
 $$;
 
@@ -39,7 +39,7 @@ $$;
 CREATE OR REPLACE VIEW wrong_balances AS
 SELECT format('the balance of %s differs from its entries', account) AS problem
 FROM accounts
-LEFT JOIN (SELECT account, sum(amount_minor) FROM account_entries GROUP BY account) AS stored USING (account)
+LEFT JOIN (SELECT account, sum(amount_minor) FROM entries GROUP BY account) AS stored USING (account)
 LEFT JOIN archived_balances AS archived USING (account)
 WHERE balance_minor <> coalesce(stored.sum, 0) + coalesce(archived.amount_minor, 0);
 
@@ -248,8 +248,7 @@ BEGIN
             WHEN 'transfer_in' THEN get_byte(uuid_send(old.peer_posting), 6) >> 4 = 7 AND old.account <> 'bank'
             -- A restore of the payee's unit needs a transfer that was delivered late.
             WHEN 'transfer_out' THEN get_byte(uuid_send(old.posting), 6) >> 4 = 7 AND NOT EXISTS (
-                SELECT FROM outbox.history
-                WHERE id = old.posting AND (is_pending OR settled_by > old.created_at + interval '1 day')
+                SELECT FROM outbox.history WHERE id = old.posting AND settled_by > old.created_at + interval '1 day'
             )
             -- A returned payment refunds its fee.
             WHEN 'fee' THEN old.account <> ALL (waiting_payers)
@@ -310,7 +309,7 @@ DECLARE
     waiting_payers CONSTANT text[] := ARRAY(
         SELECT account FROM postings
         WHERE booking_day <= of_month AND posting = ANY (ARRAY(
-            SELECT id FROM outbox.pending UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
+            SELECT id FROM pending_messages UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
         ))
     );
     obstacle text;
@@ -328,7 +327,9 @@ BEGIN
         FROM (
             SELECT postings AS candidate FROM postings WHERE posting = ANY (ids) OFFSET 0 FOR UPDATE
         ) AS listed
-        WHERE (candidate).booking_day <= of_month AND is_deletable(candidate, waiting_payers)
+        WHERE (candidate).booking_day <= of_month
+            AND (candidate).posting NOT IN (SELECT id FROM pending_messages)
+            AND is_deletable(candidate, waiting_payers)
     );
     ids := ARRAY(SELECT posting FROM unnest(doomed));
 

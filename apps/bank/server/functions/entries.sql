@@ -7,20 +7,28 @@
 -- For example, Li has 500 yuan, and sends 100 yuan to another unit. The posting has the kind `transfer_out`, the first
 -- entry 7, and 400 yuan as `account_balance`. Its entry 7 debits Li, and its entry 8 credits `in_transit`.
 --
--- Read the entries of a customer's account from `account_entries`, and a range of numbers from entries_between(). An
--- entry with its own value date or with an explicit general ledger key is always in `entry_rows`.
+-- A payment with inline entries is usually *linked*; see chains.sql. The other entries are indexed by account. An entry
+-- with its own value date or with an explicit general ledger key is always in `entry_rows`.
+--
+-- The functions below hide these formats. Read a range of numbers from entries_between(), and an account's entries from
+-- entries_since(), next_entries() or latest_stored_entries(). `account_entries` always reads the account's whole chain.
 
--- Every payment reads this view before it writes, and imports.sql replaces the view. If the ledger were locked first,
--- this migration and the running payments would wait for each other.
-LOCK TABLE fenced_imports;
-
--- Whether the server writes inline entries. A server fails at this call while the triggers for inline entries are
--- missing, because the same migration creates both.
+-- Whether the server writes inline entries.
 CREATE OR REPLACE FUNCTION stores_entries_inline()
 RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN (SELECT is_inline FROM public.ledger_format);
+END
+$$;
+
+-- The entry number above which the server links payments; null if the server links none. A server fails at this call
+-- while the triggers for linked payments are missing, because the same migration creates both.
+CREATE OR REPLACE FUNCTION linked_after()
+RETURNS bigint
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT linked_after FROM public.ledger_format);
 END
 $$;
 
@@ -73,20 +81,20 @@ FROM postings;
 CREATE OR REPLACE VIEW entry_sources AS
 SELECT
     entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl,
-    entry AS indexed_number, true AS is_present, false AS is_inline
+    entry AS indexed_number, true AS is_present, false AS is_inline, NULL::bigint AS link
 FROM entry_rows
 UNION ALL
 -- The entry on the posting's own account.
 SELECT
     CASE WHEN credits_own_account(kind) THEN last_entry ELSE first_entry END, posting, booking_day, account,
     CASE WHEN credits_own_account(kind) THEN amount_minor ELSE -amount_minor END, currency, account_balance, value_day,
-    NULL::text COLLATE "C", account_gl, first_entry, account_balance IS NOT NULL, true
+    NULL::text COLLATE "C", account_gl, first_entry, account_balance IS NOT NULL, true, account_link
 FROM postings
 UNION ALL
 -- The credit of a payee in this unit.
 SELECT
     last_entry, posting, booking_day, to_account, amount_minor, currency, payee_balance, value_day,
-    NULL::text COLLATE "C", contra_gl, first_entry, payee_balance IS NOT NULL, true
+    NULL::text COLLATE "C", contra_gl, first_entry, payee_balance IS NOT NULL, true, payee_link
 FROM postings
 UNION ALL
 -- The entry on an internal account.
@@ -98,7 +106,7 @@ SELECT
         WHEN 'in_transit' THEN '0000/0000/300101'
         ELSE contra_gl
     END,
-    first_entry, account_balance IS NOT NULL AND payee_balance IS NULL, true
+    first_entry, account_balance IS NOT NULL AND payee_balance IS NULL, true, NULL::bigint
 FROM postings;
 
 -- All entries, for queries that read the whole ledger. A condition on this view does not avoid a full scan.
@@ -113,11 +121,59 @@ SELECT entry, posting, booking_day, account, amount_minor, currency, balance_aft
 FROM entry_sources
 WHERE is_inline AND is_present;
 
--- The entries on customers' accounts, indexed by (account, booking_day, entry).
-CREATE OR REPLACE VIEW account_entries AS
+-- The entries on customers' accounts that are not linked. They are indexed by (account, booking_day, entry).
+CREATE OR REPLACE VIEW unlinked_entries AS
 SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
 FROM entry_sources
-WHERE balance_after IS NOT NULL;
+WHERE balance_after IS NOT NULL AND link IS NULL;
+
+-- The entries on customers' accounts, for queries that name an account. The conditions stand outside the union, so that
+-- the planner can merge the unlinked entries in index order.
+CREATE OR REPLACE VIEW account_entries AS
+SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl
+FROM (
+    SELECT entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl, link
+    FROM entry_sources
+    UNION ALL
+    SELECT
+        entry, posting, leg.booking_day, starts.account, amount_minor, currency, balance_after, value_day, gl,
+        default_gl, NULL::bigint
+    FROM chain_starts AS starts, chain_segment(starts.account, payment, '-infinity') AS leg
+    WHERE starts.booking_day IS NOT NULL
+) AS sources
+WHERE balance_after IS NOT NULL AND link IS NULL;
+
+-- An account's entries from a booking day on.
+CREATE OR REPLACE FUNCTION entries_since(of_account text, from_day date)
+RETURNS SETOF entry_rows
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM public.unlinked_entries WHERE account = of_account AND booking_day >= from_day
+    UNION ALL
+    SELECT * FROM public.linked_entries_since(of_account, from_day)
+$$;
+
+-- An account's first entries from the day `from_day` to the day `through_day`, in the order (booking_day, entry). On
+-- the first day, only the entries after `after_entry` count. Without a `page_size`, the result has all those entries.
+-- No entry has a higher number than `through_entry`.
+CREATE OR REPLACE FUNCTION next_entries(
+    of_account text, from_day date, after_entry bigint, through_day date, page_size bigint,
+    through_entry bigint DEFAULT 9223372036854775807
+)
+RETURNS SETOF entry_rows
+LANGUAGE sql STABLE AS $$
+    (
+        SELECT *
+        FROM public.unlinked_entries
+        WHERE account = of_account
+            AND booking_day BETWEEN from_day AND through_day
+            AND (booking_day > from_day OR entry > after_entry)
+            AND entry <= through_entry
+        ORDER BY booking_day, entry LIMIT page_size
+    )
+    UNION ALL
+    SELECT * FROM public.next_linked_entries(of_account, from_day, after_entry, through_day, page_size, through_entry)
+    ORDER BY booking_day, entry LIMIT page_size
+$$;
 
 -- The entries in a range of numbers, in order. OFFSET 0 keeps other conditions from selecting another index.
 CREATE OR REPLACE FUNCTION entries_between(first bigint, last bigint)
@@ -165,7 +221,7 @@ CREATE OR REPLACE FUNCTION latest_stored_entries(
 RETURNS SETOF entry_rows
 LANGUAGE sql STABLE AS $$
     WITH candidates AS NOT MATERIALIZED (
-        SELECT * FROM public.account_entries WHERE account = of_account AND entry < below_entry
+        SELECT * FROM public.unlinked_entries WHERE account = of_account AND entry < below_entry
     ),
     page AS (
         SELECT *
@@ -184,93 +240,7 @@ LANGUAGE sql STABLE AS $$
             WHERE booking_day <= (SELECT min(booking_day) FROM page) - days
             ORDER BY booking_day DESC, entry DESC LIMIT page_size
         ) AS overlap
+    UNION
+    SELECT * FROM public.latest_linked_entries(of_account, through_day, below_entry, NULL, page_size)
     ORDER BY entry DESC LIMIT page_size
-$$;
-
--- Enables inline entries, and converts the plain payments among the next `batch_size` postings. The conversion is
--- finished when fewer postings are `examined`. The batch fails unless every entry reads exactly as before.
-CREATE OR REPLACE FUNCTION convert_postings(batch_size integer, OUT examined integer, OUT converted integer)
-LANGUAGE plpgsql
-SET enable_seqscan = off
-SET enable_hashjoin = off
-SET enable_mergejoin = off
-SET jit = off
-AS $$
-DECLARE
-    previous bigint;
-    through bigint;
-    ids uuid[];
-    removed entry_rows[];
-BEGIN
-    -- The row lock makes concurrent conversions take turns.
-    UPDATE ledger_format SET is_inline = true RETURNING converted_through INTO STRICT previous;
-
-    SELECT count(*), coalesce(max(first_entry), previous)
-    INTO examined, through
-    FROM (SELECT first_entry FROM postings WHERE first_entry > previous ORDER BY first_entry LIMIT batch_size) AS batch;
-
-    PERFORM set_config('bank.is_converting', 'on', true);
-
-    WITH inlined AS (
-        UPDATE postings
-        SET account_balance = plain.own_balance,
-            payee_balance = plain.other_balance,
-            account_gl = plain.own_gl,
-            contra_gl = plain.other_gl,
-            payer_account = CASE WHEN has_payer THEN (details ->> 'debtor_account')::bigint END,
-            payer_name = CASE WHEN has_payer THEN details ->> 'debtor' END,
-            payer_key = CASE WHEN has_payer THEN details ->> 'request_key' END,
-            details = CASE
-                WHEN has_payer THEN nullif(details - '{debtor_account,debtor,request_key}'::text[], '{}')
-                ELSE details
-            END
-        FROM (
-            SELECT
-                payment.posting,
-                own.balance_after AS own_balance,
-                other.balance_after AS other_balance,
-                own.default_gl AS own_gl,
-                CASE WHEN other.account <> 'in_transit' THEN other.default_gl END AS other_gl,
-                details ->> 'debtor_account' ~ '^[0-9]{18}$' AS has_payer
-            FROM postings AS payment,
-                CAST(credits_own_account(kind) AS integer) AS own_place,
-                LATERAL (SELECT * FROM entry_rows WHERE entry = first_entry + own_place OFFSET 0) AS own,
-                LATERAL (SELECT * FROM entry_rows WHERE entry = last_entry - own_place OFFSET 0) AS other
-            WHERE first_entry > previous
-                AND first_entry <= through
-                AND last_entry = first_entry + 1
-                AND (own.account, other.account) = (payment.account, contra_account(kind, to_account))
-                AND own.amount_minor = CASE own_place WHEN 1 THEN payment.amount_minor ELSE -payment.amount_minor END
-                AND own.currency = payment.currency
-                AND payment.booking_day = ALL (ARRAY[payment.value_day, own.value_day, other.value_day])
-                AND num_nonnulls(own.gl, other.gl) = 0
-                AND num_nulls(own.balance_after, own.default_gl, other.default_gl) = 0
-            OFFSET 0
-        ) AS plain
-        WHERE postings.posting = plain.posting
-        RETURNING first_entry, last_entry
-    ),
-    deleted AS (
-        DELETE FROM entry_rows
-        WHERE entry = ANY (ARRAY(SELECT unnest(ARRAY[first_entry, last_entry]) FROM inlined))
-        RETURNING entry, posting, entry_rows AS content
-    )
-    SELECT array_agg(DISTINCT posting), array_agg(content ORDER BY entry)
-    INTO ids, removed
-    FROM deleted;
-
-    PERFORM set_config('bank.is_converting', 'off', true);
-
-    IF removed IS DISTINCT FROM (
-        SELECT array_agg(ROW(leg.*)::entry_rows ORDER BY entry)
-        FROM entries_between(previous + 1, through + 1) AS leg
-        WHERE posting = ANY (ids)
-    ) THEN
-        RAISE EXCEPTION 'an entry between % and % does not match its posting; run the audit', previous + 1, through + 1
-            USING ERRCODE = 'integrity_constraint_violation';
-    END IF;
-
-    UPDATE ledger_format SET converted_through = through;
-    converted := coalesce(cardinality(ids), 0);
-END
 $$;

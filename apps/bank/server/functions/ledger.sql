@@ -69,6 +69,25 @@ BEGIN
 END
 $$;
 
+-- Draws entry numbers, in ascending order. Inline entries need consecutive numbers, so batches draw one after another.
+CREATE OR REPLACE FUNCTION draw_entry_numbers(count bigint)
+RETURNS bigint[]
+LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    numbers bigint[];
+BEGIN
+    PERFORM pg_advisory_xact_lock(1684826988, 9);
+    numbers := ARRAY(SELECT nextval('entry_number') FROM (SELECT generate_series(1, count)) AS places);
+
+    -- Only a rollback releases the lock before the commit. The numbers stay drawn.
+    RAISE SQLSTATE 'BK001';
+EXCEPTION WHEN SQLSTATE 'BK001' THEN
+    RETURN numbers;
+END
+$$;
+
 -- The first 120 bits of an idempotency key's SHA-256. Keys arrive in random order, so their whole index competes for
 -- memory, and digests make the index less than half as large. Find a posting with `key_digest(idempotency_key) =
 -- key_digest(...)`.
@@ -86,14 +105,23 @@ $$;
 CREATE OR REPLACE FUNCTION posting_state(stored text, posting uuid)
 RETURNS text
 LANGUAGE sql STABLE AS $$
-    SELECT CASE WHEN stored <> 'sent' THEN stored WHEN outbox.is_pending(posting) THEN 'in_transit' ELSE 'completed' END
+    SELECT CASE
+        WHEN stored <> 'sent' THEN stored
+        WHEN outbox.is_pending(posting) OR public.is_parcelled(posting) THEN 'in_transit'
+        ELSE 'completed'
+    END
 $$;
 
 -- Moves the balances of customers' accounts along new entries, for the two triggers below. The arrays have one element
 -- for each entry. Each running balance must continue the account's previous entry, and the first entry must continue
 -- the stored balance. Otherwise the server has computed from an outdated balance.
+--
+-- The `links` of payments that are booked on `linked_on` must continue the accounts' chains in the same way.
+--
+-- A server that has not locked the accounts gives the `versions` of their rows, in the order of the accounts.
 CREATE OR REPLACE FUNCTION advance_balances(
-    numbers bigint[], names text[], amounts bigint[], currencies text[], balances bigint[]
+    numbers bigint[], names text[], amounts bigint[], currencies text[], balances bigint[],
+    links bigint[] DEFAULT NULL, linked_on date DEFAULT NULL, versions xid[] DEFAULT NULL
 )
 RETURNS void
 LANGUAGE plpgsql
@@ -107,47 +135,66 @@ SET jit = off
 SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
+    usual_timeout CONSTANT text := current_setting('lock_timeout');
     broken bigint;
     target bigint;
     changed bigint;
 BEGIN
+    IF versions IS NOT NULL THEN
+        PERFORM set_config('lock_timeout', optimistic_lock_timeout(), true);
+    END IF;
+
     WITH chain AS MATERIALIZED (
         SELECT
             account,
             currency,
             balance_after,
+            CASE WHEN link IS NOT NULL THEN entry END AS payment,
             first_value(balance_after - amount_minor) OVER along AS before,
+            first_value(link) OVER along AS first_link,
             lag(balance_after) OVER along <> balance_after - amount_minor
-                OR lag(currency) OVER along <> currency AS breaks,
+                OR lag(currency) OVER along <> currency
+                OR lag(entry) OVER along <> link
+                OR link >= entry AS breaks,
             lead(entry) OVER along IS NULL AS is_last
         FROM (
-            SELECT unnest(numbers), unnest(names) COLLATE "C", unnest(amounts), unnest(currencies), unnest(balances)
-        ) AS added (entry, account, amount_minor, currency, balance_after)
+            SELECT
+                unnest(numbers), unnest(names) COLLATE "C", unnest(amounts), unnest(currencies), unnest(balances),
+                unnest(links)
+        ) AS added (entry, account, amount_minor, currency, balance_after, link)
         WINDOW along AS (PARTITION BY account ORDER BY entry ROWS UNBOUNDED PRECEDING)
     ),
     moved AS (
         UPDATE accounts
-        SET balance_minor = chain.balance_after
-        FROM chain
-        WHERE chain.is_last
-            AND accounts.account = chain.account
-            AND accounts.currency = chain.currency
-            AND accounts.balance_minor = chain.before
+        SET balance_minor = last.balance_after,
+            last_payment = coalesce(last.payment, last_payment),
+            last_payment_on = coalesce(linked_on, last_payment_on)
+        FROM (SELECT *, row_number() OVER (ORDER BY account) AS place FROM chain WHERE is_last) AS last
+        WHERE accounts.account = last.account
+            AND accounts.currency = last.currency
+            AND accounts.balance_minor = last.before
+            AND (linked_on IS NULL OR coalesce(last_payment, 0) = first_link)
+            AND (last_payment_on > linked_on) IS NOT TRUE
+            AND (versions IS NULL OR accounts.xmin = versions[place])
         RETURNING 1
     )
     SELECT count(*) FILTER (WHERE breaks), count(*) FILTER (WHERE is_last), (SELECT count(*) FROM moved)
     INTO broken, target, changed
     FROM chain;
 
+    IF versions IS NOT NULL THEN
+        PERFORM set_config('lock_timeout', usual_timeout, true), require_unchanged(target = changed);
+    END IF;
+
     IF broken <> 0 OR target <> changed THEN
-        RAISE EXCEPTION 'an entry does not match the balance or currency of its account'
+        RAISE EXCEPTION 'an entry does not match the balance, currency or last payment of its account'
             USING ERRCODE = 'integrity_constraint_violation';
     END IF;
 END
 $$;
 
--- Trigger function that applies a statement's inline entries to the balances. These entries cannot be unbalanced,
--- because the debit and the credit share one amount and one currency.
+-- Trigger function that applies a statement's inline entries to the balances and the chains. These entries cannot be
+-- unbalanced, because the debit and the credit share one amount and one currency.
 CREATE OR REPLACE FUNCTION apply_inline_entries()
 RETURNS trigger
 LANGUAGE plpgsql
@@ -155,48 +202,64 @@ SET enable_seqscan = off
 SET jit = off
 AS $$
 DECLARE
-    are_plain boolean;
-    is_day_closed boolean;
+    payments record;
 BEGIN
     SELECT
         bool_and(
             num_nulls(account_balance, account_gl, contra_account(kind, to_account)) = 0
                 AND (payee_balance IS NOT NULL) = (kind = 'transfer')
                 AND (contra_gl IS NULL) = (contra_account(kind, to_account) = 'in_transit')
+                AND (payee_link IS NOT NULL) = (account_link IS NOT NULL AND kind = 'transfer')
                 AND last_entry = first_entry + 1
                 AND value_day = booking_day
-        ),
-        min(booking_day) <= (SELECT max(day) FROM closed_days)
-    INTO are_plain, is_day_closed
+        ) AS are_plain,
+        min(booking_day) AS first_day,
+        max(booking_day) AS last_day,
+        min(first_entry) AS first_entry,
+        count(*) AS count,
+        count(account_link) AS linked
+    INTO payments
     FROM added
-    WHERE num_nonnulls(account_balance, payee_balance, account_gl, contra_gl) > 0;
+    WHERE num_nonnulls(account_balance, payee_balance, account_gl, contra_gl, account_link, payee_link) > 0;
 
-    IF are_plain IS NULL THEN
+    IF payments.count = 0 THEN
         RETURN NULL;
-    ELSIF NOT are_plain THEN
+    ELSIF NOT payments.are_plain THEN
         RAISE EXCEPTION 'only a plain payment can have inline entries' USING ERRCODE = 'integrity_constraint_violation';
-    ELSIF is_day_closed THEN
+    ELSIF payments.first_day <= (SELECT max(day) FROM closed_days) THEN
         RAISE EXCEPTION 'entries cannot be booked on a closed day' USING ERRCODE = 'integrity_constraint_violation';
+    ELSIF payments.linked > 0 AND (
+        payments.linked = payments.count AND payments.first_day = payments.last_day
+            AND payments.first_entry > linked_after()
+    ) IS NOT TRUE THEN
+        RAISE EXCEPTION 'linked payments need a converted ledger, and a statement of their own for each day'
+            USING ERRCODE = 'integrity_constraint_violation';
     END IF;
 
     PERFORM
         reject_fenced_accounts(array_agg(account)),
         advance_balances(
-            array_agg(entry), array_agg(account), array_agg(minor), array_agg(currency), array_agg(balance_after)
+            array_agg(payment), array_agg(account), array_agg(minor), array_agg(currency), array_agg(balance_after),
+            array_agg(link), CASE WHEN payments.linked > 0 THEN payments.first_day END, expected_versions()
         )
     FROM (
-        -- The numbers only order an account's entries, so `first_entry` serves for a credit too.
         SELECT
             first_entry,
             account,
             CASE WHEN credits_own_account(kind) THEN amount_minor ELSE -amount_minor END,
             currency,
-            account_balance
+            account_balance,
+            account_link
         FROM added
         UNION ALL
-        SELECT last_entry, to_account, amount_minor, currency, payee_balance FROM added
-    ) AS leg (entry, account, minor, currency, balance_after)
+        SELECT first_entry, to_account, amount_minor, currency, payee_balance, payee_link FROM added
+    ) AS leg (payment, account, minor, currency, balance_after, link)
     WHERE balance_after IS NOT NULL;
+
+    INSERT INTO chain_anchors
+    SELECT side.account, booking_day, first_entry
+    FROM added, LATERAL (VALUES (account, account_link), (to_account, payee_link)) AS side (account, link)
+    WHERE is_anchored(first_entry) AND link IS NOT NULL;
 
     RETURN NULL;
 END
@@ -210,7 +273,7 @@ FOR EACH STATEMENT EXECUTE FUNCTION apply_inline_entries();
 CREATE OR REPLACE TRIGGER postings_append_only
 BEFORE UPDATE OF
     posting, kind, account, to_account, amount_minor, currency, booking_day, value_day, first_entry, last_entry,
-    account_balance, payee_balance, account_gl, contra_gl
+    account_balance, payee_balance, account_gl, contra_gl, account_link, payee_link
 ON postings
 FOR EACH STATEMENT WHEN (current_setting('bank.is_converting', true) IS DISTINCT FROM 'on')
 EXECUTE FUNCTION reject_change('post a correction');
@@ -342,6 +405,8 @@ BEGIN
     draft.payee_balance := NULL;
     draft.account_gl := NULL;
     draft.contra_gl := NULL;
+    draft.account_link := NULL;
+    draft.payee_link := NULL;
 
     INSERT INTO postings SELECT draft.*;
     RETURN draft;

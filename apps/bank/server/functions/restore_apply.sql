@@ -478,6 +478,7 @@ BEGIN
         -- A discarded verification may have failed.
         UPDATE discrepancies SET verified_reversals = NULL WHERE resolution IS NULL AND account IS NULL;
 
+        PERFORM unpack_pending_parcels();
         PERFORM ignore_archived_transfers();
         PERFORM require_reconcilable(request);
         PERFORM merge_shared_data();

@@ -51,7 +51,7 @@ LANGUAGE sql STABLE AS $$
         false,
         CASE
             WHEN kind = 'transfer_in' THEN 1
-            WHEN state = 'sent' AND posting IN (SELECT id FROM outbox.pending) THEN 0
+            WHEN state = 'sent' AND posting IN (SELECT id FROM pending_messages) THEN 0
             ELSE -1
         END,
         amount_minor,
@@ -251,7 +251,7 @@ BEGIN
     FROM (
         SELECT posting AS id
         FROM postings
-        WHERE (state = 'in_transit' OR state = 'sent' AND posting IN (SELECT id FROM outbox.pending))
+        WHERE (state = 'in_transit' OR state = 'sent' AND posting IN (SELECT id FROM pending_messages))
             AND account_slot(account) <@ slots
         UNION ALL
         SELECT recall FROM recalls WHERE state = 'pending'
@@ -259,7 +259,7 @@ BEGIN
     FULL JOIN (
         -- A recall is done shortly before its delivery is recorded.
         SELECT id
-        FROM outbox.pending
+        FROM pending_messages
         WHERE kind IN ('credit', 'recall') AND NOT EXISTS (SELECT FROM recalls WHERE recall = id AND state = 'done')
         UNION ALL
         SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL

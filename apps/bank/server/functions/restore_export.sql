@@ -22,6 +22,20 @@ LANGUAGE sql STABLE AS $$
     END
 $$;
 
+-- The transfers to other units that are neither pending nor rejected. `delivered_by` is an upper bound of the time of
+-- their delivery. A transfer that arrived promptly in a parcel has no message, and neither has a very old transfer.
+CREATE OR REPLACE VIEW delivered_transfers AS
+SELECT
+    posting, state, account, to_account, amount_minor, currency, text, idempotency_key, details, value_day,
+    postings.created_at,
+    history.body AS message,
+    history.outcome,
+    jsonb_strip_nulls(jsonb_build_object('debtor', payer_name)) AS parcelled_details,
+    greatest(postings.created_at, coalesce(settled_by, postings.created_at + outbox.late_after())) AS delivered_by
+FROM postings
+LEFT JOIN outbox.history ON id = posting
+WHERE postings.kind = 'transfer_out' AND reason IS NULL AND posting NOT IN (SELECT id FROM pending_messages);
+
 -- From a unit that serves after the restore: that unit's side of transfers and recalls, in the form of the postings
 -- that the restored unit must have.
 CREATE OR REPLACE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_slots int4multirange)
@@ -62,16 +76,13 @@ LANGUAGE sql STABLE AS $$
             'created_at', own.created_at,
             'peer_posting', posting,
             'account', to_account,
-            'details', (coalesce(credit_details(history.body::jsonb), details, '{}') - 'creditor')
+            'details', (coalesce(credit_details(message::jsonb), details, parcelled_details, '{}') - 'creditor')
                 || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key)
         )
-    FROM own
-    LEFT JOIN outbox.history ON id = posting
-    WHERE own.kind = 'transfer_out'
-        AND is_pending IS NOT TRUE
-        AND reason IS NULL
+    FROM delivered_transfers AS own
+    WHERE account_slot(account) <@ own_slots
         AND outcome ->> 'outcome' IS DISTINCT FROM 'external'
-        AND greatest(own.created_at, settled_by) >= since
+        AND delivered_by >= since
         AND coalesce(payee_slot(to_account) <@ slots, true)
         AND NOT EXISTS (
             SELECT FROM postings
@@ -109,19 +120,17 @@ LANGUAGE plpgsql STABLE AS $$
 DECLARE
     -- A posting has the time at which its transaction began.
     earlier CONSTANT timestamptz := (
-        SELECT coalesce(max(own.created_at) - interval '1 minute', '-infinity')
-        FROM detailed_postings AS own
-        LEFT JOIN outbox.history ON id = posting
-        WHERE own.created_at < since
-            AND account_slot(account) <@ own_slots
-            AND CASE own.kind
-                WHEN 'transfer_in' THEN payee_slot(details ->> 'debtor_account') <@ slots
-                WHEN 'transfer_out'
-                    THEN payee_slot(to_account) <@ slots
-                        AND is_pending IS NOT TRUE
-                        AND reason IS NULL
-                        AND greatest(own.created_at, settled_by) < since
-            END
+        SELECT coalesce(max(created_at) - interval '1 minute', '-infinity')
+        FROM (
+            SELECT account, created_at
+            FROM detailed_postings AS own
+            WHERE own.kind = 'transfer_in' AND created_at < since AND payee_slot(details ->> 'debtor_account') <@ slots
+            UNION ALL
+            SELECT account, created_at
+            FROM delivered_transfers
+            WHERE delivered_by < since AND payee_slot(to_account) <@ slots
+        ) AS completed
+        WHERE account_slot(account) <@ own_slots
     );
 BEGIN
     RETURN QUERY
@@ -157,7 +166,7 @@ LANGUAGE sql STABLE AS $$
     UNION ALL
     SELECT 'officer_limits', member || '/' || revision, to_jsonb(officer_limits) FROM officer_limits
     UNION ALL
-    (SELECT 'broadcast', NULL, NULL FROM outbox.pending WHERE kind NOT IN ('credit', 'recall') LIMIT 1)
+    (SELECT 'broadcast', NULL, NULL FROM pending_messages WHERE kind NOT IN ('credit', 'recall') LIMIT 1)
     UNION ALL
     SELECT 'identity_claims', digest, to_jsonb(claim)
     FROM (
@@ -206,7 +215,8 @@ LANGUAGE sql STABLE AS $$
         to_jsonb(recent) || CASE
             WHEN state = 'sent'
                 THEN jsonb_build_object(
-                    'state', CASE WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END
+                    'state',
+                    CASE WHEN posting IN (SELECT id FROM pending_messages) THEN 'in_transit' ELSE 'completed' END
                 )
             WHEN counter.account IS NULL AND kind <> 'payment_return' THEN '{}'
             ELSE jsonb_build_object(
@@ -430,6 +440,12 @@ BEGIN
 
         RETURN;
     END IF;
+
+    -- The platform exports the pending messages, but cannot look into a parcel.
+    RETURN QUERY
+    SELECT 'dujiang.pending', message.id::text, to_jsonb(message)
+    FROM pending_parcels AS parcel, parcel_contents(ROW(parcel.*)::outbox.messages) AS message
+    WHERE request ->> 'role' <> 'live';
 
     IF request ->> 'role' IN ('live', 'restored') THEN
         RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);

@@ -33,6 +33,8 @@ BEGIN
     SELECT kept, lost, CASE WHEN is_new THEN nextval('entry_number') END, max(last_deletion_at) FROM archive_months;
 
     -- A transfer or a recall follows its payer. Broadcasts stay in the old unit.
+    PERFORM unpack_pending_parcels();
+
     DELETE FROM outbox.messages
     WHERE id = ANY (ARRAY(SELECT id FROM outbox.pending))
         AND coalesce(
@@ -106,6 +108,14 @@ BEGIN
     INSERT INTO moved_holders
     SELECT account, customers.name FROM accounts JOIN customers USING (customer) WHERE customer = ANY (moved)
     ON CONFLICT DO NOTHING;
+
+    -- The entries of these accounts outlive the rows that name their newest payments.
+    INSERT INTO chain_anchors
+    SELECT account, last_payment_on, last_payment
+    FROM accounts
+    WHERE account = ANY (numbers)
+        AND NOT is_anchored(last_payment)
+        AND EXISTS (SELECT FROM postings WHERE first_entry = last_payment OFFSET 0);
 
     FOREACH name IN ARRAY ARRAY[
         'account_blocks', 'account_usage', 'payment_files', 'scheduled_files', 'deposit_state', 'overdrafts',

@@ -61,6 +61,13 @@ const FROZEN: &[(i32, &str)] = &[
     (46, include_str!("../migrations/046_restore_events.sql")),
     (47, include_str!("../migrations/047_archive_rechecks.sql")),
     (50, include_str!("../migrations/050_expected_changes.sql")),
+    (52, include_str!("../migrations/052_linked_payments.sql")),
+    (53, include_str!("../migrations/053_last_payments.sql")),
+    (
+        54,
+        include_str!("../migrations/054_unlinked_by_account.sql"),
+    ),
+    (55, include_str!("../migrations/055_unlinked_by_payee.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only
@@ -69,8 +76,12 @@ const FUNCTIONS: &str = concat!(
     // Replacing a view locks it, and requests queue behind that lock. The platform tries again after this timeout.
     "SET LOCAL lock_timeout = '500ms';\n",
     include_str!("../functions/slots.sql"),
+    include_str!("../functions/chains.sql"),
     include_str!("../functions/entries.sql"),
+    include_str!("../functions/parcels.sql"),
+    include_str!("../functions/optimism.sql"),
     include_str!("../functions/ledger.sql"),
+    include_str!("../functions/conversion.sql"),
     include_str!("../functions/accounts.sql"),
     include_str!("../functions/end_of_day.sql"),
     include_str!("../functions/splits.sql"),

@@ -55,6 +55,10 @@ impl Request {
             .map(|report| report.open.len() + report.delivered.len())
             .sum()
     }
+
+    pub(crate) fn has_failures(&self) -> bool {
+        self.queues.values().any(|report| !report.failed.is_empty())
+    }
 }
 
 #[derive(Debug, Serialize)]

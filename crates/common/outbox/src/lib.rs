@@ -42,7 +42,7 @@ mod relay;
 
 pub use checkpoint::{Backlog, Settings};
 pub use message::{Attempt, Envelope};
-pub use queues::Queues;
+pub use queues::{BATCH_MESSAGES_MAX, Queues};
 pub use relay::{Backend, RelayError, relay};
 
 /// SQL that creates the schema `outbox`.

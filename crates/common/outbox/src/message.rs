@@ -21,12 +21,22 @@ pub struct Envelope {
     pub headers: String,
     /// How many earlier attempts to deliver this message have failed.
     pub attempts: i32,
+    /// The messages for which this row stands, if the row is a parcel. The table does not store them, so a parcel that
+    /// the relay has loaded has none.
+    #[serde(skip)]
+    pub contents: Vec<Self>,
 }
 
 impl Envelope {
     /// The approximate number of bytes that the message occupies in memory.
     pub(crate) fn size(&self) -> usize {
-        size_of::<Self>() + self.path.len() + self.body.len() + self.headers.len()
+        let contents: usize = self.contents.iter().map(Self::size).sum();
+        size_of::<Self>() + self.path.len() + self.body.len() + self.headers.len() + contents
+    }
+
+    /// The number of messages that the envelope adds to a request.
+    pub(crate) fn count(&self) -> usize {
+        self.contents.len().max(1)
     }
 }
 

@@ -14,7 +14,8 @@ use uuid::Uuid;
 use crate::checkpoint::{FailedAttempt, QueueReport, Request, Response, Settings};
 use crate::message::{Attempt, Envelope};
 
-const BATCH_MESSAGES_MAX: usize = 256;
+/// The most messages in one request, and thus in one parcel.
+pub const BATCH_MESSAGES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// The maximum number of concurrent batches per destination. If a round trip and a commit between regions take 100 ms,
 /// eight full batches carry 20,000 messages a second.
@@ -74,6 +75,12 @@ impl Queue {
         self.batchable.len() + self.singles.len()
     }
 
+    /// Whether at least `count` messages are waiting, including the contents of parcels.
+    fn has_waiting(&self, count: usize) -> bool {
+        let envelopes = self.batchable.iter().chain(&self.singles).take(count);
+        envelopes.map(Envelope::count).sum::<usize>() >= count
+    }
+
     /// Queues a message unless the queue already holds its ID. Returns whether the message was added.
     fn push(&mut self, message: Envelope, settings: &Settings) -> bool {
         if self.held.contains_key(&message.id) {
@@ -95,19 +102,25 @@ impl Queue {
     fn batch_due(&self, now: Instant) -> Option<Instant> {
         if self.batchable.is_empty() || self.batches_in_flight == BATCHES_MAX {
             None
-        } else if self.batches_in_flight == 0 || self.batchable.len() >= BATCH_MESSAGES_MAX {
+        } else if self.batches_in_flight == 0 || self.has_full_batch() {
             Some(now)
         } else {
             self.lingers_until
         }
     }
 
+    fn has_full_batch(&self) -> bool {
+        let oldest = self.batchable.iter().take(BATCH_MESSAGES_MAX);
+        oldest.map(Envelope::count).sum::<usize>() >= BATCH_MESSAGES_MAX
+    }
+
     fn take_batch(&mut self, now: Instant) -> Vec<Envelope> {
         let mut bytes = 0;
-        let oldest = self.batchable.iter().take(BATCH_MESSAGES_MAX);
-        let fitting = oldest.take_while(|message| {
+        let mut messages = 0;
+        let fitting = self.batchable.iter().take_while(|message| {
             bytes += message.size();
-            bytes <= BATCH_BYTES_MAX
+            messages += message.count();
+            bytes <= BATCH_BYTES_MAX && messages <= BATCH_MESSAGES_MAX
         });
         let count = fitting.count().max(1);
 
@@ -285,7 +298,7 @@ impl Queues {
             Some(since) if is_steady => since,
             _ => now,
         };
-        queue.standing_since = (queue.waiting() > BATCH_MESSAGES_MAX).then_some(since);
+        queue.standing_since = queue.has_waiting(BATCH_MESSAGES_MAX + 1).then_some(since);
         self.changed.notify_one();
     }
 
@@ -453,6 +466,18 @@ mod tests {
         queues.offer(messages("a", 1..3));
         assert_eq!(queues.start(now).1, Some(now + LINGER));
         assert_eq!(sizes(&queues, now + LINGER), [2]);
+    }
+
+    #[test]
+    fn parcel_counts_as_its_contents() {
+        let queues = Queues::new(SETTINGS);
+        let mut parcels = messages("a", 0..5);
+        for parcel in &mut parcels {
+            parcel.contents = messages("a", 0..100);
+        }
+        queues.offer(parcels);
+
+        assert_eq!(sizes(&queues, Instant::now()), [2, 2]);
     }
 
     #[test]

@@ -183,6 +183,10 @@ async fn record<B: Backend>(
                 .retry_in_ms
                 .map_or(IDLE_INTERVAL, Duration::from_millis);
             due_at = Instant::now() + retry_in.min(IDLE_INTERVAL);
+            // Recording a failure can add messages, as when a parcel is unpacked.
+            if request.has_failures() {
+                due_at = now;
+            }
             if last.has_expired {
                 due_at = now;
             } else if prunes {

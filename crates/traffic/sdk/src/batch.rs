@@ -50,6 +50,8 @@ pub trait Batch: Send + Sync + 'static {
     type Writes: Send + Sync;
     /// Whether the batches of this type only read, and therefore run in read-only transactions. The default is false.
     const READ_ONLY: bool = false;
+    /// Whether a batch of this type can decide without locks, if [`FencedConnection::is_optimistic`] asks for that.
+    const CAN_BE_OPTIMISTIC: bool = false;
 
     /// Emits the request's [`conflict_key`]s. Requests that share a key never run in concurrent batches. This
     /// only avoids lock waits; correctness relies on database locks.
@@ -67,6 +69,11 @@ pub trait Batch: Send + Sync + 'static {
     /// Turns a batch's accumulated writes into the SQL statements that are pipelined with its commit. Even without any
     /// statement, the commit waits for the sync set, because a response may depend on unreplicated data.
     fn statements(writes: &Self::Writes) -> Vec<BoundStatement<'_>>;
+
+    /// Receives a batch's writes after its commit, and before a batch with the same conflict keys starts.
+    fn committed(&self, writes: Self::Writes) {
+        drop(writes);
+    }
 }
 
 /// Hashes the identity of something that a request locks, such as a row's key, into a key for [`Batch::conflict_keys`].
@@ -98,12 +105,20 @@ pub struct FencedConnection<'a> {
     /// Whether the batch may wait for row locks. False after a lock timeout: the batch must then skip locked rows, and
     /// fail their requests with [`Failure::not_executed`] and the code `Overloaded`.
     pub wait_for_locks: bool,
+    /// Whether the batch may decide from unlocked or remembered rows. Its writes must then fail unless these rows are
+    /// unchanged, and the batch is repeated without optimism.
+    pub is_optimistic: bool,
 }
 
 impl<'a> FencedConnection<'a> {
     /// The unit whose database this connection accesses.
     pub fn unit(self) -> &'a Unit {
         self.unit
+    }
+
+    /// The unit's epoch. What a batch remembers about the database holds only within one epoch.
+    pub fn epoch(self) -> Epoch {
+        self.epoch
     }
 
     /// Begins the batch's transaction and runs `calls` in the same round trip. Returns the transaction, and the rows of
@@ -429,16 +444,22 @@ impl<B: Batch> Lane<B> {
     async fn execute(&self, tickets: Vec<Ticket<B>>) {
         let mut retries = 0;
         let mut wait_for_locks = true;
+        let mut is_optimistic = B::CAN_BE_OPTIMISTIC && self.queue.state().optimism.admit();
         loop {
             self.metrics
                 .batches
                 .observe(f64::from(u32::try_from(tickets.len()).unwrap_or(u32::MAX)));
-            match self.attempt(&tickets, wait_for_locks).await {
+            match self.attempt(&tickets, wait_for_locks, is_optimistic).await {
                 Ok(responses) => {
                     return tickets
                         .into_iter()
                         .zip(responses)
                         .for_each(|(ticket, response)| ticket.respond(response));
+                }
+                Err(Failure::Conflict(_) | Failure::Internal { .. }) if is_optimistic => {
+                    is_optimistic = false;
+                    self.metrics.retries.inc();
+                    self.queue.state().optimism.record_failure();
                 }
                 Err(Failure::Conflict(error)) if retries < RETRIES_MAX => {
                     retries += 1;
@@ -447,7 +468,10 @@ impl<B: Batch> Lane<B> {
                     tokio::time::sleep(RETRY_DELAY * retries).await;
                 }
                 // Skip locked rows, so that only the requests that need them fail.
-                Err(Failure::LockTimeout(_)) if wait_for_locks => wait_for_locks = false,
+                Err(Failure::LockTimeout(_)) if wait_for_locks => {
+                    wait_for_locks = false;
+                    is_optimistic = false;
+                }
                 Err(Failure::Conflict(_) | Failure::Internal { .. }) if tickets.len() > 1 => {
                     return self.bisect(tickets).await;
                 }
@@ -484,6 +508,7 @@ impl<B: Batch> Lane<B> {
         &self,
         tickets: &[Ticket<B>],
         wait_for_locks: bool,
+        is_optimistic: bool,
     ) -> Result<Vec<Result<B::Response, Failure>>, Failure> {
         let Some(Ticket { unit, epoch, .. }) = tickets.first() else {
             return Ok(Vec::new());
@@ -500,6 +525,7 @@ impl<B: Batch> Lane<B> {
             epoch: *epoch,
             mode,
             wait_for_locks,
+            is_optimistic,
         };
 
         let start = Instant::now();
@@ -527,7 +553,14 @@ impl<B: Batch> Lane<B> {
             calls.push(BoundStatement::new(FORCE_COMMIT_RECORD, &[]));
         }
 
-        tx.commit(&calls).await?;
+        tx.commit(&calls).await.map_err(|failure| match failure {
+            // The writes of an optimistic batch give way early, so the batch has not had its turn yet.
+            Failure::LockTimeout(error) if is_optimistic => Failure::Conflict(error),
+            failure => failure,
+        })?;
+
+        drop(calls);
+        self.batcher.batch.committed(writes);
         Ok(responses)
     }
 }

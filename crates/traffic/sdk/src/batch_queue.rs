@@ -4,6 +4,7 @@ use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::linger::Linger;
+use crate::optimism::Optimism;
 
 /// The maximum number of requests in a batch. Larger batches add latency without reducing the cost per request.
 const BATCH_MAX: usize = 1_024;
@@ -21,6 +22,7 @@ pub(crate) struct BatchQueue<T> {
     /// as ready until a batch ends.
     blocked: usize,
     pub(crate) linger: Linger,
+    pub(crate) optimism: Optimism,
     /// Whether a task is already scheduled to start a batch.
     pub(crate) is_scheduled: bool,
 }
@@ -33,6 +35,7 @@ impl<T> Default for BatchQueue<T> {
             lanes: 0,
             blocked: 0,
             linger: Linger::default(),
+            optimism: Optimism::default(),
             is_scheduled: false,
         }
     }

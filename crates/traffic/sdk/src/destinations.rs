@@ -10,6 +10,8 @@ use dujiang_types::{Slot, UnitId, slot_of};
 /// The prefix of the outbox destinations whose messages are sent one at a time. The reconciliation after a restore
 /// relies on this prefix too.
 const UNBATCHED: &str = "unbatched/";
+/// The prefix that turns the destination of batched messages into the destination of their parcels.
+const PARCELS: &str = "parcels/";
 /// The number of queues for messages that are sent one at a time. Their receiving units are unknown, so a hash of the
 /// routing key selects the queue.
 const UNBATCHED_QUEUES: u16 = 3;
@@ -39,6 +41,14 @@ impl Destinations {
         owner.map_or_default(|(_, unit)| unit.to_string())
     }
 
+    /// Whether this instance runs the relay, and too many messages wait for the unit that presumably owns `slot`.
+    pub(crate) fn is_congested(&self, slot: Slot) -> bool {
+        self.queues().is_some_and(|queues| {
+            let destination = self.batched(slot);
+            queues.is_congested(&destination) || queues.is_congested(&of_parcels(&destination))
+        })
+    }
+
     /// The queues of the unit's outbox relay, if this instance runs the relay.
     pub(crate) fn queues(&self) -> Option<Arc<Queues>> {
         lock(&self.queues).clone()
@@ -58,4 +68,12 @@ pub(crate) fn unbatched(to: &str) -> String {
 
 pub(crate) fn is_batched(destination: &str) -> bool {
     !destination.starts_with(UNBATCHED)
+}
+
+pub(crate) fn of_parcels(destination: &str) -> String {
+    format!("{PARCELS}{destination}")
+}
+
+pub(crate) fn has_parcels(destination: &str) -> bool {
+    destination.starts_with(PARCELS)
 }

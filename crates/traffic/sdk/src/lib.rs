@@ -32,6 +32,7 @@ mod logging;
 mod message;
 mod metrics;
 mod migrate;
+mod optimism;
 mod outbox;
 mod poll_interval;
 mod pool;

@@ -34,7 +34,7 @@ use uuid::Uuid;
 use crate::application::Application;
 use crate::context::UnitContext;
 use crate::delivery::{DeliveryError, post};
-use crate::destinations::is_batched;
+use crate::destinations::{has_parcels, is_batched};
 use crate::failure::Failure;
 use crate::housekeeping::Statement;
 use crate::idempotency::FORCE_COMMIT_RECORD;
@@ -184,7 +184,7 @@ impl<A: Application> Backend for UnitRelay<'_, A> {
     fn deliver<'a>(&'a self, envelope: &'a Envelope) -> BoxFuture<'a, Attempt> {
         Box::pin(async move {
             let body = serde_json::to_string(&Encoded::of(envelope));
-            let outcome = match self.send(std::slice::from_ref(envelope), body).await {
+            let outcome = match self.send(&[envelope], body).await {
                 Ok(outcome) => outcome,
                 Err(error) => return self.fail(&error, 1),
             };
@@ -207,6 +207,10 @@ impl<A: Application> Backend for UnitRelay<'_, A> {
 
     fn deliver_batch<'a>(&'a self, envelopes: &'a [Envelope]) -> BoxFuture<'a, Vec<Attempt>> {
         Box::pin(async move {
+            if has_parcels(&envelopes[0].destination) {
+                return self.deliver_parcels(envelopes).await;
+            }
+
             // This is a retry, so the receiver's inbox may already have the outcome. A batch would then only defer the
             // message to a second request.
             if let [envelope] = envelopes
@@ -215,11 +219,8 @@ impl<A: Application> Backend for UnitRelay<'_, A> {
                 return vec![self.deliver(envelope).await];
             }
 
-            let body =
-                serde_json::to_string(&envelopes.iter().map(Encoded::of).collect::<Vec<_>>());
-            let applied = match self.send::<Vec<bool>>(envelopes, body).await {
-                Ok(applied) if applied.len() == envelopes.len() => applied,
-                Ok(_) => return vec![Attempt::Deferred; envelopes.len()],
+            let applied = match self.send_batch(&envelopes.iter().collect::<Vec<_>>()).await {
+                Ok(applied) => applied,
                 Err(error) => return vec![self.fail(&error, envelopes.len()); envelopes.len()],
             };
 
@@ -256,10 +257,49 @@ impl<A: Application> Backend for UnitRelay<'_, A> {
 }
 
 impl<A: Application> UnitRelay<'_, A> {
+    /// Sends the contents of parcels in one request. A parcel fails unless all of its messages are applied, and the
+    /// application's trigger then unpacks the parcel.
+    async fn deliver_parcels(&self, parcels: &[Envelope]) -> Vec<Attempt> {
+        let messages: Vec<&Envelope> = parcels.iter().flat_map(|parcel| &parcel.contents).collect();
+        let mut applied = match self.send_batch(&messages).await {
+            Ok(applied) => applied.into_iter(),
+            Err(error) => return vec![self.fail(&error, messages.len()); parcels.len()],
+        };
+
+        let attempt = |parcel: &Envelope| {
+            let count = parcel.contents.len();
+            let own = applied.by_ref().take(count);
+            if count == 0 || own.filter(|is_applied| *is_applied).count() < count {
+                return Attempt::retry("the parcel must be unpacked");
+            }
+
+            self.count("applied", count);
+            Attempt::Delivered
+        };
+        parcels.iter().map(attempt).collect()
+    }
+
+    /// Sends messages in one request, and returns for each message whether the receiver has applied it.
+    async fn send_batch(&self, envelopes: &[&Envelope]) -> Result<Vec<bool>, DeliveryError> {
+        if envelopes.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let encoded: Vec<_> = envelopes.iter().copied().map(Encoded::of).collect();
+        let applied: Vec<bool> = self
+            .send(envelopes, serde_json::to_string(&encoded))
+            .await?;
+        if applied.len() == envelopes.len() {
+            Ok(applied)
+        } else {
+            Ok(vec![false; envelopes.len()])
+        }
+    }
+
     /// Posts `body`, the JSON encoding of one or more `envelopes`, to the receiving unit and decodes the response.
     async fn send<T: DeserializeOwned>(
         &self,
-        envelopes: &[Envelope],
+        envelopes: &[&Envelope],
         body: serde_json::Result<String>,
     ) -> Result<T, DeliveryError> {
         let mut spans = Vec::new();
@@ -272,7 +312,7 @@ impl<A: Application> UnitRelay<'_, A> {
         // Each attempt is routed by a different message of the batch, so that one message without a route cannot block
         // the others.
         let attempts = usize::try_from(envelopes[0].attempts).unwrap_or_default();
-        let routed = &envelopes[attempts % envelopes.len()];
+        let routed = envelopes[attempts % envelopes.len()];
         let parent = spans.first().map(|(span, _)| span.context);
         let origin = self.context.origin(Some(self.queues.deadline_s()));
         let response = post(

@@ -283,6 +283,11 @@ impl Transaction {
         Ok(())
     }
 
+    /// Whether this instance runs the unit's outbox relay.
+    pub(crate) fn has_relay(&self) -> bool {
+        self.relay.is_some()
+    }
+
     pub(crate) fn relay_after_commit(&self, messages: Vec<Envelope>) {
         lock(&self.messages).extend(messages);
     }
@@ -339,10 +344,16 @@ impl Transaction {
                 reason: "the connection was lost during the commit",
                 source: Some(error),
             };
-            return Err(if rolled_back {
-                Failure::before_commit(error)
-            } else {
-                unknown(error)
+            if !rolled_back {
+                return Err(unknown(error));
+            }
+
+            return Err(match Failure::before_commit(error) {
+                // The retry needs the session, and a new one costs far more than the rollback.
+                failure @ (Failure::Conflict(_) | Failure::LockTimeout(_)) => {
+                    self.abort(failure).await
+                }
+                failure => failure,
             });
         }
 

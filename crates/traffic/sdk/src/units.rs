@@ -93,9 +93,7 @@ impl Unit {
     /// Whether so many outbox messages wait for the unit that owns the slot `destination` that new messages should be
     /// refused. Always false on an instance that does not run this unit's relay.
     pub fn is_congested(&self, destination: Slot) -> bool {
-        self.destinations
-            .queues()
-            .is_some_and(|queues| queues.is_congested(&self.destinations.batched(destination)))
+        self.destinations.is_congested(destination)
     }
 
     /// Whether `slot`, a group of routing keys, belongs to this unit according to the units file.

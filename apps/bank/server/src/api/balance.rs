@@ -22,17 +22,22 @@ use crate::ledger::opening_balance::{account_currency, opening_balance};
 /// because end-of-day processing may have booked on that day after the last entry of the later day.
 const AT: &str = "
     WITH made AS NOT MATERIALIZED (
-        SELECT entry, booking_day, balance_after FROM account_entries AS entries
+        SELECT entry, booking_day, balance_after FROM unlinked_entries AS entries
         WHERE account = $1 AND (SELECT created_at FROM postings WHERE posting = entries.posting) <= $2::timestamptz
-    ), last_day AS (
-        SELECT * FROM made WHERE booking_day <= coalesce((
+    ), bound AS (
+        SELECT coalesce((
             SELECT day + 1 FROM closed_days WHERE closed_at > $2 + interval '1 minute' ORDER BY closed_at, day LIMIT 1
-        ), 'infinity')
+        ), 'infinity') AS day
+    ), last_day AS (
+        SELECT * FROM made WHERE booking_day <= (TABLE bound)
         ORDER BY booking_day DESC, entry DESC LIMIT 1
     ), previous_day AS (
         SELECT * FROM made WHERE booking_day < (SELECT booking_day FROM last_day) ORDER BY booking_day DESC, entry DESC LIMIT 1
+    ), linked AS (
+        SELECT entry, booking_day, balance_after FROM latest_linked_entries($1, (TABLE bound), 9223372036854775807, $2, 1)
     )
-    SELECT entry, balance_after AS minor FROM (TABLE last_day UNION ALL TABLE previous_day) AS both_days ORDER BY entry DESC LIMIT 1";
+    SELECT entry, balance_after AS minor FROM (TABLE last_day UNION ALL TABLE previous_day UNION ALL TABLE linked) AS candidates
+    ORDER BY entry DESC LIMIT 1";
 /// Selects the value-dated balance minus the booked balance of the account `$1` at the end of the day `$2`. The query
 /// relies on a value date being at most 31 days after its booking day. `$3` has the archived entries of those days.
 /// A back-valued entry never leaves the database.

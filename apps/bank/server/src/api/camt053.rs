@@ -34,9 +34,6 @@ const CLOSED: &str = "SELECT FROM closed_days WHERE day = $1";
 const ACCOUNT: &str = "SELECT currency, opened_on, name FROM accounts JOIN customers USING (customer) WHERE account = $1";
 /// Selects the entries of the account `$1` on the booking day `$2`, each with its payment, the payment's parties and
 /// any exchange rates. For a return, the payment is the original payment that was returned.
-///
-/// The query uses `BETWEEN` for the day because, with `=`, the planner could also satisfy the `ORDER BY` by scanning
-/// the whole primary key.
 const ENTRIES: &str = "
     SELECT entry, entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
         payment.text, payment_details(payment) AS details, payment.account, payment.to_account, payment.reason,
@@ -48,12 +45,12 @@ const ENTRIES: &str = "
         nullif(concat_ws(', ', '1 ' || payment.currency || ' = ' || bought_at || ' CNY',
             '1 ' || (SELECT currency FROM accounts WHERE account = payment.to_account AND sold_at IS NOT NULL)
                 || ' = ' || sold_at || ' CNY'), '') AS rates
-    FROM account_entries AS entries JOIN postings AS booked USING (posting)
+    FROM next_entries($1, $2, 0, $2, $3) AS entries JOIN postings AS booked USING (posting)
         JOIN postings AS payment
             ON payment.posting = CASE WHEN booked.kind IN ('transit_return', 'payment_return') THEN booked.reverses ELSE booked.posting END
         LEFT JOIN payments_out ON payments_out.posting = payment.posting LEFT JOIN payments_in ON payments_in.posting = payment.posting
         LEFT JOIN exchanges ON exchanges.posting = payment.posting
-    WHERE entries.account = $1 AND entries.booking_day BETWEEN $2 AND $2 ORDER BY entries.booking_day, entry LIMIT $3";
+    ORDER BY entry";
 /// Selects the same columns for the archived entries `$1` that have left the database. Reversals, returns, exchanges and
 /// the postings of time deposits never leave.
 const DELETED_ENTRIES: &str = "

@@ -25,13 +25,11 @@ const PAGE_DEFAULT: u16 = 200;
 const PAGE_MAX: u16 = 1_000;
 
 /// Selects a page of the entries in the database and of the archived entries `$6`.
-const ENTRIES: &str = "(
+const ENTRIES: &str = "
     SELECT entry, posting, kind, entries.amount_minor, entries.booking_day, entries.value_day, text, reverses, created_at
-    FROM account_entries AS entries JOIN postings USING (posting)
-    WHERE entries.account = $1 AND entries.booking_day BETWEEN $2::date AND $3::date
-        AND (entries.booking_day > $2::date OR entry > $4)
-    ORDER BY entries.booking_day, entry LIMIT $5
-    ) UNION
+    FROM next_entries($1, $2, $4, $3, $5) AS entries,
+        LATERAL (SELECT kind, text, reverses, created_at FROM postings WHERE posting = entries.posting OFFSET 0) AS postings
+    UNION
     SELECT entry, posting, kind, amount_minor, booking_day, coalesce(value_day, booking_day), text, reverses, created_at
     FROM archived_entries($6)
     ORDER BY booking_day, entry LIMIT $5";

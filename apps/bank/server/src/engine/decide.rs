@@ -276,6 +276,8 @@ impl Decisions {
             if slot.is_some() && instruction.details.is_none() {
                 self.outbox
                     .add(id, to, slot, CREDIT_MESSAGE, &credit.positional(), trace)?;
+                self.outbox.mark_rebuildable();
+                draft.payer_name = credit.details.debtor;
             } else {
                 self.outbox
                     .add(id, to, slot, CREDIT_MESSAGE, &credit, trace)?;

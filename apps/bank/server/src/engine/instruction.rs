@@ -287,7 +287,7 @@ impl CreditMessage {
     /// details than the payer's name and key.
     ///
     /// Serde reads a struct from an array of its fields, so a unit understands both forms. The adapter of a
-    /// legacy system does not.
+    /// legacy system does not. `parcel_contents` in `functions/parcels.sql` builds the same text.
     pub(crate) fn positional(&self) -> impl Serialize {
         let no_remittance: [(); 0] = [];
         let PaymentDetails {

@@ -35,7 +35,7 @@ const PAGE: i64 = 1_000;
 /// therefore still credit one of its accounts.
 const PENDING: &str = "
     SELECT count(*) FROM (
-        SELECT id AS posting FROM outbox.pending
+        SELECT id AS posting FROM pending_messages
         UNION ALL SELECT posting FROM recalls WHERE state = 'pending'
         UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
     ) AS open

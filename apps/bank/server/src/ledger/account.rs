@@ -53,6 +53,11 @@ pub(crate) struct LockedAccount {
     pub(crate) gl_key: Arc<str>,
     /// True if the account belongs to an import that is not live, so that requests must not change the account.
     pub(crate) is_fenced: bool,
+    /// The account's newest linked payment when the row was read, or 0.
+    pub(crate) last_payment: i64,
+    /// The ID of the transaction that wrote the row. An optimistic batch locks the row only in its write, and compares
+    /// this version there.
+    pub(crate) version: u32,
 }
 
 fn parse_status(name: &str) -> Result<Lifecycle, Failure> {
@@ -89,6 +94,8 @@ impl LockedAccount {
             gl_key: account_gl_key(row.try_get("location")?)?,
             is_fenced: row.try_get("is_fenced")?,
             holder: row.try_get("holder")?,
+            last_payment: row.try_get("last_payment")?,
+            version: row.try_get("version")?,
         })
     }
 
@@ -327,6 +334,8 @@ pub(crate) fn test_account(serial: u64, balance_minor: i64, limit_minor: i64) ->
         holder: Some("Li Bing".into()),
         gl_key: "0001/0001/201101".into(),
         is_fenced: false,
+        last_payment: 0,
+        version: 0,
     }
 }
 

@@ -15,35 +15,43 @@ use super::writer::{ALLOCATE, Leg, PostingWriter};
 use crate::common::rows::enum_from_text;
 use crate::policy::principal::Owner;
 
-/// Builds the query that locks accounts, and whose rows [`LockedAccount::from_row`] decodes. The arguments are an SQL
-/// condition for reading the holder's name, and a lock wait policy.
+/// Builds the query that reads accounts, and whose rows [`LockedAccount::from_row`] decodes. The arguments are an SQL
+/// condition for reading the holder's name, and the clauses that lock the rows.
 ///
 /// `ARRAY(SELECT unnest(...))` hides the array's length from the planner, which would otherwise replan short lists and
 /// scan the table for long lists. All batch statements use this form.
-macro_rules! lock {
-    ($is_named:literal, $held:literal) => {
+macro_rules! accounts {
+    ($is_named:literal, $locking:literal) => {
         concat!(
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
                 customer, member || '/' || branch || '/' || product AS location, member,
                 coalesce(state <> 'closed' AND import_id IN (SELECT import_id FROM fenced_imports), false) AS is_fenced,
+                coalesce(last_payment, 0) AS last_payment, xmin::text::oid AS version,
                 CASE WHEN ",
             $is_named,
             " THEN (SELECT name FROM customers WHERE customers.customer = accounts.customer) END AS holder
-            FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
-            $held
+            FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ",
+            $locking
         )
     };
 }
 
 /// Locks the accounts `$1` in account number order, which prevents deadlocks.
-pub(crate) const LOCK_ACCOUNTS: &str = lock!("true", "");
+pub(crate) const LOCK_ACCOUNTS: &str = accounts!("true", "ORDER BY account FOR NO KEY UPDATE");
 /// Locks the accounts `$1` like [`LOCK_ACCOUNTS`], but reads the holder's name only for the accounts `$2`. Reading a
 /// name costs as much as finding the account.
-pub(crate) const LOCK_FOR_BATCH: &str = lock!("account IN (SELECT unnest($2::text[]))", "");
+pub(crate) const LOCK_FOR_BATCH: &str = accounts!(
+    "account IN (SELECT unnest($2::text[]))",
+    "ORDER BY account FOR NO KEY UPDATE"
+);
+/// Like [`LOCK_FOR_BATCH`], but locks nothing.
+pub(crate) const READ_FOR_BATCH: &str = accounts!("account IN (SELECT unnest($2::text[]))", "");
 /// Like [`LOCK_FOR_BATCH`], but skips the accounts that other transactions have locked.
-pub(crate) const TRY_LOCK_FOR_BATCH: &str =
-    lock!("account IN (SELECT unnest($2::text[]))", "SKIP LOCKED");
+pub(crate) const TRY_LOCK_FOR_BATCH: &str = accounts!(
+    "account IN (SELECT unnest($2::text[]))",
+    "ORDER BY account FOR NO KEY UPDATE SKIP LOCKED"
+);
 /// Selects the blocks of the accounts `$1` that are neither lifted nor expired on the day `$2`. Expired blocks have no
 /// effect, and do not count towards an account's maximum number of blocks.
 const BLOCKS: &str = "
@@ -99,10 +107,25 @@ impl LockedAccounts {
             ));
         }
 
-        let writer = PostingWriter::from_rows(&writer)?;
+        let mut writer = PostingWriter::from_rows(&writer)?;
+        writer.continue_chains(accounts.last_payments());
         accounts.read_restrictions(tx, writer.day()).await?;
 
         Ok((accounts, writer))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &LockedAccount> {
+        self.0.values()
+    }
+
+    /// Each account with its newest linked payment, for [`PostingWriter::continue_chains`].
+    pub(crate) fn last_payments(&self) -> impl Iterator<Item = (AccountNumber, i64)> {
+        self.iter()
+            .map(|account| (account.number, account.last_payment))
+    }
+
+    pub(crate) fn remove(&mut self, number: AccountNumber) -> Option<LockedAccount> {
+        self.0.remove(&number)
     }
 
     /// The locked accounts that a legacy system owns, or is about to own. Requests for these accounts must be retried.
@@ -166,8 +189,8 @@ impl LockedAccounts {
             .collect()
     }
 
-    /// Resets the in-memory state of accounts to the copies from [`Self::snapshot`], to undo a rejected instruction.
-    /// The database is not changed.
+    /// Adds accounts, or replaces their in-memory state. With the copies from [`Self::snapshot`], this undoes a
+    /// rejected instruction. The database is not changed.
     pub(crate) fn restore(&mut self, before: Vec<LockedAccount>) {
         self.0
             .extend(before.into_iter().map(|account| (account.number, account)));

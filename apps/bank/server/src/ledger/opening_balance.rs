@@ -21,15 +21,13 @@ const BEFORE: &str = "
     )
     SELECT coalesce((
         SELECT balance_after - coalesce((
-            SELECT sum(amount_minor) FROM account_entries
-            WHERE account = $1 AND booking_day = $2::date AND entry < (SELECT entry FROM last)
+            SELECT sum(amount_minor) FROM next_entries($1, $2::date, 0, $2::date, NULL, last.entry - 1)
         ), 0) FROM last
         WHERE NOT EXISTS (SELECT FROM archived_balances WHERE account = $1 AND last_day + 1 >= last.booking_day)
     ), summed_balance($1, $2::date))::bigint AS minor";
 /// Sums the entries of the account `$1` on the booking day `$2` up to the entry number `$3`.
 const WITHIN_DAY: &str = "
-    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM account_entries
-    WHERE account = $1 AND booking_day = $2 AND entry <= $3";
+    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM next_entries($1, $2, 0, $2, NULL, $3)";
 
 /// Reads an account's currency. Fails with `account.not_found` if the account does not exist.
 pub(crate) async fn account_currency(

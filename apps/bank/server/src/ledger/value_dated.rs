@@ -15,7 +15,7 @@ const MOVEMENTS: &str = "
     SELECT value_day, sum(amount_minor)::bigint AS minor, bool_or(CASE WHEN gl IS NULL THEN false ELSE (
         SELECT kind = 'repayment' AND state = 'completed' FROM postings WHERE postings.posting = entries.posting
     ) END) AS has_repayment
-    FROM account_entries AS entries WHERE account = $1 AND booking_day >= $2::date - 31 AND value_day >= $2::date GROUP BY value_day";
+    FROM entries_since($1, $2::date - 31) AS entries WHERE value_day >= $2::date GROUP BY value_day";
 
 /// Reads an account's balances by value date, from `since` on. The account must be locked, and `current` must be its
 /// current balance in minor units.

@@ -1,10 +1,10 @@
 //! New postings and the statements that write them with their entries.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use dujiang_bank_domain::Money;
 use dujiang_bank_domain::general_ledger::{Entry, Side};
+use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{BoundStatement, Failure, Transaction};
 use jiff::civil::Date;
 use tokio_postgres::Row;
@@ -18,13 +18,12 @@ use crate::common::chart::{entry_gl_key, internal_gl_key};
 
 /// Builds the query that reads the open day and allocates `$1` entry numbers.
 ///
-/// Run the query after locking the accounts, so that entry numbers increase within each account. The subquery hides the
-/// count from the planner, which would otherwise plan every call.
+/// Run the query after reading the accounts, so that entry numbers increase within each account.
 macro_rules! page {
     ($more:literal) => {
         concat!(
-            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))) AS numbers,
-                stores_entries_inline()",
+            "SELECT booking_day(), draw_entry_numbers($1) AS numbers, stores_entries_inline(),
+                linked_after() IS NOT NULL AS links_payments",
             $more
         )
     };
@@ -40,7 +39,7 @@ pub(crate) const ALLOCATE_AND_CHECK_KEYS: &str = page!(
             AND EXISTS (SELECT FROM archived_keys WHERE digest = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
         OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[])))) AS any_key_used"
 );
-const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))";
+const NUMBERS: &str = "SELECT draw_entry_numbers($1)";
 
 /// Builds the statement that inserts [`Postings`]. `unnest` is in the select list because there it does not first copy
 /// each array into a tuplestore.
@@ -48,12 +47,13 @@ macro_rules! insert_postings {
     () => {
         "INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
             peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details,
-            account_balance, payee_balance, account_gl, contra_gl, payer_account, payer_name, payer_key)
+            account_balance, payee_balance, account_gl, contra_gl, payer_account, payer_name, payer_key,
+            account_link, payee_link)
         SELECT unnest($1::uuid[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]),
             unnest($6::bigint[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::uuid[]),
             unnest($11::uuid[]), unnest($12::date[]), unnest($13::date[]), unnest($14::bigint[]), unnest($15::bigint[]),
             unnest($16::jsonb[]), unnest($17::bigint[]), unnest($18::bigint[]), unnest($19::text[]), unnest($20::text[]),
-            unnest($21::bigint[]), unnest($22::text[]), unnest($23::text[])"
+            unnest($21::bigint[]), unnest($22::text[]), unnest($23::text[]), unnest($24::bigint[]), unnest($25::bigint[])"
     };
 }
 
@@ -65,8 +65,8 @@ const POST_WITH_ROWS: &str = concat!(
     insert_postings!(),
     ")
     INSERT INTO entry_rows (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
-    SELECT unnest($24::bigint[]), unnest($25::uuid[]), unnest($26::date[]), unnest($27::text[]), unnest($28::bigint[]),
-        unnest($29::text[]), unnest($30::bigint[]), unnest($31::date[]), unnest($32::text[]), unnest($33::text[])"
+    SELECT unnest($26::bigint[]), unnest($27::uuid[]), unnest($28::date[]), unnest($29::text[]), unnest($30::bigint[]),
+        unnest($31::text[]), unnest($32::bigint[]), unnest($33::date[]), unnest($34::text[]), unnest($35::text[])"
 );
 
 /// One debit or one credit of a posting that is about to be written.
@@ -139,6 +139,8 @@ pub(crate) struct NewPosting {
     pub(crate) value_day: Option<Date>,
     /// The references, names and remittance information of a payment, stored in `postings.details`.
     pub(crate) details: Option<Box<PaymentDetails>>,
+    /// Of a transfer that may travel in a parcel: the payer's name, which the message would otherwise store.
+    pub(crate) payer_name: Option<String>,
     /// The posting's entries, in order.
     pub(crate) legs: Vec<Leg>,
 }
@@ -166,6 +168,7 @@ impl NewPosting {
             booking_day: None,
             value_day: None,
             details: None,
+            payer_name: None,
             legs: Vec::with_capacity(2),
         }
     }
@@ -176,8 +179,10 @@ impl NewPosting {
 pub(crate) struct PostingWriter {
     day: Date,
     numbers: std::vec::IntoIter<i64>,
-    /// False until the ledger of an earlier release is converted.
+    /// False until the ledger of version 0.1 is converted.
     stores_inline: bool,
+    /// The newest linked payment of each account, or 0. `None` until the ledger of an earlier release is converted.
+    last_payments: Option<HashMap<AccountNumber, i64>>,
 }
 
 impl PostingWriter {
@@ -192,7 +197,40 @@ impl PostingWriter {
             day: row.try_get("booking_day")?,
             numbers: numbers.into_iter(),
             stores_inline: row.try_get("stores_entries_inline")?,
+            last_payments: row.try_get::<_, bool>("links_payments")?.then(HashMap::new),
         })
+    }
+
+    /// Tells the writer the newest linked payment of accounts, without which their postings get entry rows.
+    pub(crate) fn continue_chains(&mut self, ends: impl Iterator<Item = (AccountNumber, i64)>) {
+        if let Some(last_payments) = &mut self.last_payments {
+            last_payments.extend(ends);
+        }
+    }
+
+    /// The account's newest linked payment, including the payments of this writer; `None` if it is not known.
+    pub(crate) fn last_payment(&self, account: AccountNumber) -> Option<i64> {
+        self.last_payments.as_ref()?.get(&account).copied()
+    }
+
+    /// Whether the ledger is converted, so that no earlier release serves the unit any more.
+    pub(crate) fn is_converted(&self) -> bool {
+        self.last_payments.is_some()
+    }
+
+    /// Appends a payment to the chains of its own account and of its payee, and returns its links, which are empty
+    /// before the conversion. Returns `None`, and changes nothing, if the end of a chain is not known.
+    fn link(&mut self, entries: &InlineEntries, payment: i64) -> Option<[Option<i64>; 2]> {
+        let Some(last_payments) = &mut self.last_payments else {
+            return Some([None, None]);
+        };
+
+        let accounts = [Some(entries.account), entries.payee];
+        accounts
+            .iter()
+            .flatten()
+            .all(|account| last_payments.contains_key(account))
+            .then(|| accounts.map(|account| last_payments.insert(account?, payment)))
     }
 
     /// Returns the open business day, on which this writer books the postings that name no other day.
@@ -213,9 +251,8 @@ impl PostingWriter {
 
         let entries = i64::try_from(entries).unwrap_or(i64::MAX);
         let mut numbers: Vec<i64> = self.numbers.by_ref().collect();
-        for row in tx.query(NUMBERS, &[&entries]).await? {
-            numbers.push(row.try_get(0)?);
-        }
+        let row = tx.query_one(NUMBERS, &[&entries]).await?;
+        numbers.extend(row.try_get::<_, Vec<i64>>(0)?);
 
         self.numbers = numbers.into_iter();
         Ok(())
@@ -237,6 +274,8 @@ impl PostingWriter {
 /// the posting.
 #[derive(Debug)]
 struct InlineEntries {
+    account: AccountNumber,
+    payee: Option<AccountNumber>,
     account_balance: i64,
     payee_balance: Option<i64>,
     account_gl: String,
@@ -276,7 +315,13 @@ impl InlineEntries {
             None if contra_account == IN_TRANSIT => None,
             None => Some(internal_gl_key(contra_account, Some(account_gl))?),
         };
+        let payee = match contra.balance_after {
+            Some(_) => Some(contra.account.parse().ok()?),
+            None => None,
+        };
         Some(Self {
+            account: own.account.parse().ok()?,
+            payee,
             account_balance: own.balance_after?,
             payee_balance: contra.balance_after,
             account_gl: account_gl.to_owned(),
@@ -297,6 +342,8 @@ pub(crate) struct PostingRows {
     entries: Entries,
     /// The customers' accounts in `entries`.
     accounts_with_rows: HashSet<String>,
+    /// The customers' accounts in `inline`, with repetitions.
+    inline_accounts: Vec<AccountNumber>,
 }
 
 #[derive(Debug, Default)]
@@ -317,14 +364,16 @@ struct Postings {
     first_entry: Vec<i64>,
     last_entry: Vec<i64>,
     details: Vec<Option<Json<Box<PaymentDetails>>>>,
+    payer_name: Vec<Option<String>>,
     // These arrays are empty for postings with entry rows. `unnest` pads a short array with nulls.
     account_balance: Vec<i64>,
     payee_balance: Vec<Option<i64>>,
     account_gl: Vec<String>,
     contra_gl: Vec<Option<String>>,
     payer_account: Vec<Option<i64>>,
-    payer_name: Vec<Option<String>>,
     payer_key: Vec<Option<String>>,
+    account_link: Vec<Option<i64>>,
+    payee_link: Vec<Option<i64>>,
 }
 
 impl Postings {
@@ -348,19 +397,29 @@ impl Postings {
         self.first_entry.push(first_entry);
         self.last_entry.push(last_entry);
         self.details.push(draft.details.map(Json));
+        self.payer_name.push(draft.payer_name);
     }
 
-    fn add_inline_columns(&mut self, entries: InlineEntries, payer: Payer) {
+    fn add_inline_columns(
+        &mut self,
+        draft: &mut NewPosting,
+        entries: InlineEntries,
+        [account_link, payee_link]: [Option<i64>; 2],
+    ) {
+        let payer = Payer::take(&mut draft.details).unwrap_or_default();
+        draft.payer_name = payer.name.or(draft.payer_name.take());
+
         self.account_balance.push(entries.account_balance);
         self.payee_balance.push(entries.payee_balance);
         self.account_gl.push(entries.account_gl);
         self.contra_gl.push(entries.contra_gl);
         self.payer_account.push(payer.account);
-        self.payer_name.push(payer.name);
         self.payer_key.push(payer.key);
+        self.account_link.push(account_link);
+        self.payee_link.push(payee_link);
     }
 
-    fn parameters(&self) -> [&(dyn ToSql + Sync); 23] {
+    fn parameters(&self) -> [&(dyn ToSql + Sync); 25] {
         [
             &self.posting,
             &self.kind,
@@ -385,6 +444,8 @@ impl Postings {
             &self.payer_account,
             &self.payer_name,
             &self.payer_key,
+            &self.account_link,
+            &self.payee_link,
         ]
     }
 }
@@ -472,15 +533,18 @@ impl PostingRows {
             .iter()
             .any(|leg| self.accounts_with_rows.contains(&leg.account));
 
-        // A concurrent transaction can have drawn a number in between.
+        // The default of a column, such as an event's number, can have drawn a number in between.
         if writer.stores_inline
             && last_entry == first_entry + 1
             && draft.value_day.is_none_or(|day| day == booking_day)
             && !follows_rows
+            && booking_day == writer.day
             && let Some(entries) = InlineEntries::of(&draft)
+            && let Some(links) = writer.link(&entries, first_entry)
         {
-            let payer = Payer::take(&mut draft.details).unwrap_or_default();
-            self.inline.add_inline_columns(entries, payer);
+            self.inline_accounts.push(entries.account);
+            self.inline_accounts.extend(entries.payee);
+            self.inline.add_inline_columns(&mut draft, entries, links);
             self.inline.add(draft, booking_day, first_entry, last_entry);
             return Ok(());
         }
@@ -493,6 +557,14 @@ impl PostingRows {
             .add(draft, booking_day, first_entry, last_entry);
 
         Ok(())
+    }
+
+    /// The customers' accounts that get inline entries, in ascending order.
+    pub(crate) fn inline_accounts(&self) -> Vec<AccountNumber> {
+        let mut accounts = self.inline_accounts.clone();
+        accounts.sort_unstable();
+        accounts.dedup();
+        accounts
     }
 
     /// Returns the statements that insert these postings and their entries, and thus update the accounts' balances.

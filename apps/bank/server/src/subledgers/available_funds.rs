@@ -18,8 +18,11 @@ use crate::ledger::value_dated::read_balances;
 /// after that day, and all entries with a later value date. A later debit that was back-valued to the day is not in the
 /// sum, so it does reduce the day's funds.
 const LATER: &str = "
-    SELECT account, sum(amount_minor)::bigint AS minor FROM account_entries
-    WHERE account = ANY($1) AND booking_day > $2::date - 31 AND (booking_day > $2::date AND amount_minor > 0 OR value_day > $2::date)
+    SELECT account, sum(amount_minor)::bigint AS minor FROM (
+        SELECT * FROM unlinked_entries WHERE account = ANY($1) AND booking_day > $2::date - 31
+        UNION ALL SELECT leg.* FROM (SELECT DISTINCT unnest($1::text[])) AS listed (number), linked_entries_since(number, $2::date + 1) AS leg
+    ) AS entries
+    WHERE booking_day > $2::date AND amount_minor > 0 OR value_day > $2::date
     GROUP BY account";
 /// SQL that selects, among the accounts `$1`, the accounts whose customer is suspended because of expired
 /// know-your-customer (KYC) documents.

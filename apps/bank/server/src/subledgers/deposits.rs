@@ -49,7 +49,7 @@ const ROWS: &str = "
     ), later AS MATERIALIZED (
         SELECT account, sum(amount_minor) AS minor FROM (
             SELECT account, amount_minor FROM slice, LATERAL (
-                SELECT amount_minor FROM account_entries WHERE account = slice.account AND booking_day > $3::date OFFSET 0
+                SELECT amount_minor FROM entries_since(slice.account, $3::date + 1) OFFSET 0
             ) AS booked
             UNION ALL
             SELECT account, amount_minor FROM entry_rows
@@ -87,8 +87,8 @@ const DATE_OVERDRAFT: &str = "
     UPDATE overdrafts SET since = coalesce((
         SELECT $2::date + max(days) + 1 FROM generate_series(0, $3::date - $2::date) AS days
         WHERE (SELECT balance_minor FROM accounts WHERE account = $1) >= coalesce((
-            SELECT sum(amount_minor) FROM account_entries
-            WHERE account = $1 AND booking_day > $2::date - 31 AND greatest(booking_day, value_day) > $2::date + days), 0)
+            SELECT sum(amount_minor) FROM entries_since($1, $2::date - 30)
+            WHERE greatest(booking_day, value_day) > $2::date + days), 0)
     ), least(since, $2::date)) WHERE account = $1";
 /// Selects the entries from which the interest of the accounts `$1` is recomputed. An account's own interest and tax
 /// are excluded, but the credits that cover a shortfall are included.
@@ -112,7 +112,7 @@ const UPDATE: &str = "
         settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
         overdraft_minor = owed, overdraft_atoms = owed_atoms, settled_overdraft_minor = charged, booked_overdraft_minor = owed_booked,
         last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND EXISTS (
-            SELECT FROM account_entries AS entries WHERE entries.account = new.account AND booking_day = $15::date
+            SELECT FROM entries_since(new.account, $15::date) AS entries WHERE booking_day = $15::date
                 AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
             OFFSET 0
         ) THEN $15::date ELSE last_activity_on END

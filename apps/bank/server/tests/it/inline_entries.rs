@@ -33,7 +33,7 @@ async fn unconverted_world() -> (World, Client, [String; 3]) {
     let remote = world.account(1, 1_000, 0).await;
     let admin = world.units[0].postgres.admin().await;
     admin
-        .batch_execute("UPDATE ledger_format SET is_inline = false")
+        .batch_execute("UPDATE ledger_format SET is_inline = false, linked_after = NULL")
         .await
         .unwrap();
 

@@ -12,6 +12,12 @@ use uuid::Uuid;
 use super::report::UnitReport;
 use super::source::Primary;
 
+/// SQL for the unit's messages. A row of the outbox without a kind is a parcel, whose body lists its messages.
+const MESSAGES: &str = "(
+    SELECT id, is_pending FROM outbox.history WHERE kind IS NOT NULL
+    UNION ALL SELECT jsonb_array_elements_text(body::jsonb)::uuid, is_pending FROM outbox.history WHERE kind IS NULL
+) AS messages";
+
 /// The name of the bank's own cash account, which is debited for cash deposits and credited for withdrawals.
 pub(super) const CASH: &str = "cash";
 /// The name of the bank's own account that holds funds while they move between units.
@@ -329,11 +335,13 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
     })
     .await?;
 
-    let query = "SELECT posting, kind::text, \
-                 CASE WHEN state <> 'sent' THEN state WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END AS state, \
-                 account, to_account, amount_minor, currency::text, \
-                 idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint AS created_s FROM postings";
-    for_each_row(primary, "postings", query, |row| {
+    let query = format!(
+        "SELECT posting, kind::text, \
+         CASE WHEN state <> 'sent' THEN state WHEN posting IN (SELECT id FROM {MESSAGES} WHERE is_pending) THEN 'in_transit' ELSE 'completed' END AS state, \
+         account, to_account, amount_minor, currency::text, \
+         idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint AS created_s FROM postings"
+    );
+    for_each_row(primary, "postings", &query, |row| {
         ledger
             .postings
             .insert(row.try_get("posting")?, posting(row)?);
@@ -392,7 +400,7 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
     for_each_row(
         primary,
         "the outbox",
-        "SELECT id, CASE WHEN is_pending THEN 'pending' ELSE 'done' END AS state FROM outbox.history",
+        &format!("SELECT id, CASE WHEN is_pending THEN 'pending' ELSE 'done' END AS state FROM {MESSAGES}"),
         |row| {
             ledger.messages.insert(
                 row.try_get("id")?,

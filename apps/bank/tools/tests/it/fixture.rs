@@ -39,7 +39,7 @@ const TABLES: &str = "
     CREATE TABLE payments_out (posting uuid, bank text, creditor_account text, next_attempt timestamptz);
     CREATE TABLE payments_in (posting uuid, bank_ids text[], transaction_id text, uetr text);
     CREATE SCHEMA outbox;
-    CREATE TABLE outbox.history (id uuid, is_pending boolean);
+    CREATE TABLE outbox.history (id uuid, is_pending boolean, kind text DEFAULT 'credit', body text);
     CREATE VIEW outbox.pending AS SELECT id FROM outbox.history WHERE is_pending;";
 
 /// Slots below this belong to the first unit.

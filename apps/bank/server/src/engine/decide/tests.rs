@@ -299,7 +299,7 @@ fn cross_unit_transfer_is_in_transit() {
         legs,
         [(number(1).to_string().as_str(), -4), (IN_TRANSIT, 4)]
     );
-    assert!(decisions.outbox.send().is_some());
+    assert!(!decisions.outbox.is_empty());
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn interbank_payment_goes_to_clearing() {
     assert!(
         decisions.postings.len() == 1
             && decisions.payments.queue().is_some()
-            && decisions.outbox.send().is_none()
+            && decisions.outbox.is_empty()
     );
 }
 

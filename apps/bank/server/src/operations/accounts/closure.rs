@@ -22,7 +22,7 @@ use crate::subledgers::receivables::collect_on_closure;
 /// Selects whether the account `$1` has unconfirmed transfers, payments or recalls. These could still return funds to
 /// the account, so they prevent its closure.
 const IN_FLIGHT: &str = "
-    SELECT EXISTS (SELECT FROM outbox.pending WHERE kind = 'credit' AND (SELECT account FROM postings WHERE posting = id) = $1)
+    SELECT EXISTS (SELECT FROM pending_messages WHERE kind = 'credit' AND (SELECT account FROM postings WHERE posting = id) = $1)
         OR EXISTS (SELECT FROM payments_out JOIN postings USING (posting) WHERE next_attempt IS NOT NULL AND account = $1)
         OR EXISTS (SELECT FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending' AND account = $1)
         AS in_flight";

@@ -34,11 +34,12 @@ const SET: &str = "UPDATE accounts SET state = $2 WHERE account = $1";
 /// becomes dormant.
 const RESET_ACTIVITY: &str = "UPDATE deposit_state SET last_activity_on = $2 WHERE account = $1";
 /// Selects the last booking day on which the account `$1` had customer activity, to decide whether it may become
-/// dormant. Interest does not count.
+/// dormant. Interest does not count, and every linked payment does.
 const LAST_ACTIVITY: &str = "(
-    SELECT entries.booking_day FROM account_entries AS entries JOIN postings USING (posting)
+    SELECT entries.booking_day FROM unlinked_entries AS entries JOIN postings USING (posting)
     WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entries.booking_day DESC LIMIT 1
-    ) UNION ALL SELECT last_activity_on FROM archived_balances WHERE account = $1 AND last_activity_on IS NOT NULL
+    ) UNION ALL SELECT max(booking_day) FROM chain_starts WHERE account = $1 HAVING count(booking_day) > 0
+    UNION ALL SELECT last_activity_on FROM archived_balances WHERE account = $1 AND last_activity_on IS NOT NULL
     ORDER BY 1 DESC LIMIT 1";
 const OPENED: &str = "SELECT opened_on FROM accounts WHERE account = $1";
 /// The maximum number of blocks, including lifted blocks, that are listed with an account's state. The newest blocks

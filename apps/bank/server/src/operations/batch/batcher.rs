@@ -5,6 +5,7 @@ use dujiang_sdk::{
     RelayToken, Reply, UnitContext, conflict_key,
 };
 
+use super::cache::AccountCache;
 use super::command::{Command, Outcome};
 use super::execution::execute;
 use super::holds::HoldCommand;
@@ -24,7 +25,7 @@ pub(crate) struct PostingBatcher(Batcher<Handler>);
 
 impl Default for PostingBatcher {
     fn default() -> Self {
-        Self(Batcher::new(Handler, LANES))
+        Self(Batcher::new(Handler::default(), LANES))
     }
 }
 
@@ -152,12 +153,16 @@ fn mismatch() -> Failure {
     }
 }
 
-struct Handler;
+#[derive(Default)]
+struct Handler {
+    cache: AccountCache,
+}
 
 impl Batch for Handler {
     type Request = Command;
     type Response = Outcome;
     type Writes = Writes;
+    const CAN_BE_OPTIMISTIC: bool = true;
 
     fn conflict_keys(command: &Command, emit: &mut dyn FnMut(u64)) {
         if let Some(key) = command.key() {
@@ -171,9 +176,16 @@ impl Batch for Handler {
         connection: FencedConnection<'_>,
         commands: &[&Command],
     ) -> Result<BatchPlan<Self>, Failure> {
-        let (tx, reads) = Box::pin(read(connection, commands)).await?;
-        let (responses, mut writes) = execute(connection.unit(), reads, commands)?;
-        writes.outbox.attach(&tx);
+        let (tx, reads) = Box::pin(read(connection, &self.cache, commands)).await?;
+        let is_converted = reads.writer.is_converted();
+        let (responses, mut writes) = execute(connection, reads, commands)?;
+
+        // The relay of an earlier release does not know parcels.
+        if is_converted {
+            writes.outbox.attach_in_parcels(&tx);
+        } else {
+            writes.outbox.attach(&tx);
+        }
 
         Ok(BatchPlan {
             tx,
@@ -184,5 +196,9 @@ impl Batch for Handler {
 
     fn statements(writes: &Writes) -> Vec<BoundStatement<'_>> {
         writes.statements()
+    }
+
+    fn committed(&self, writes: Writes) {
+        self.cache.put(writes.origin, writes.paid_accounts);
     }
 }

@@ -5,16 +5,20 @@
 use std::collections::{HashMap, HashSet};
 
 use dujiang_bank_domain::AccountNumber;
-use dujiang_sdk::{Code, Failure, InboxRecords, Problem, Reply, RequestKey, StoredResponse, Unit};
+use dujiang_sdk::{
+    Code, Failure, FencedConnection, InboxRecords, Problem, Reply, RequestKey, StoredResponse, Unit,
+};
 use uuid::Uuid;
 
 use super::command::{Command, Outcome, Received};
 use super::holds::{HoldAction, HoldBook, HoldCommand};
 use super::reads::Reads;
 use super::reversals::{ReversalBook, ReversalCommand};
+use super::verification::Verification;
 use super::writes::Writes;
 use crate::engine::decide::{Decisions, KeyUse, busy_failure, decide};
 use crate::engine::instruction::{CreditMessage, InstructionKind, InstructionResult};
+use crate::ledger::account::LockedAccount;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::usage::UsageRows;
 use crate::ledger::writer::PostingRows;
@@ -28,12 +32,12 @@ type Response = Result<Outcome, Failure>;
 /// Decides all commands of a batch. Returns one response per command, in order, and the database writes that must
 /// commit before the responses are sent.
 pub(super) fn execute(
-    unit: &Unit,
+    connection: FencedConnection<'_>,
     mut reads: Reads,
     commands: &[&Command],
 ) -> Result<(Vec<Response>, Writes), Failure> {
     let mut execution = Execution {
-        unit,
+        unit: connection.unit(),
         key_uses: reads.keys.by_key()?,
         accounts: reads.accounts,
         busy: reads.busy,
@@ -65,13 +69,38 @@ pub(super) fn execute(
         });
     }
 
+    let postings = PostingRows::of(execution.decisions.postings, &mut reads.writer)?;
+    let paid = postings.inline_accounts();
+    let verification = connection.is_optimistic.then(|| {
+        let keys = commands.iter().filter_map(|command| command.key());
+        let fresh_keys = keys
+            .map(RequestKey::as_str)
+            .filter(|key| !execution.key_uses.contains_key(key));
+        Verification::of(
+            &execution.accounts,
+            &paid,
+            fresh_keys.map(str::to_owned).collect(),
+        )
+    });
+    let usage = UsageRows::of(&execution.accounts);
+
+    let as_committed = |number| {
+        Some(LockedAccount {
+            last_payment: reads.writer.last_payment(number).unwrap_or_default(),
+            version: reads.version,
+            ..execution.accounts.remove(number)?
+        })
+    };
     let writes = Writes {
-        postings: PostingRows::of(execution.decisions.postings, &mut reads.writer)?,
+        verification: verification.flatten(),
+        postings,
+        paid_accounts: paid.into_iter().filter_map(as_committed).collect(),
+        origin: reads.origin,
         outbox: execution.decisions.outbox,
         inbox: execution.inbox,
         payments: execution.decisions.payments,
         records: execution.decisions.records,
-        usage: UsageRows::of(&execution.accounts),
+        usage,
         holds: execution.holds.rows,
         reversals: execution.reversals.rows,
     };
@@ -105,7 +134,7 @@ impl Execution<'_> {
             };
 
             let is_congested = *congested
-                .entry(payee)
+                .entry(payee.slot())
                 .or_insert_with(|| self.unit.is_congested(payee.slot()));
             if is_congested && !self.key_uses.contains_key(key.as_str()) {
                 let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";

@@ -1,8 +1,8 @@
-//! Locks and reads the rows that a batch's commands need, usually in one round trip. Lock order: postings, holds,
-//! accounts.
+//! Reads the rows that a batch's commands need, usually in one round trip. Lock order: postings, holds, accounts.
 //!
-//! Two copies of one request name the same account, and that account is locked before idempotency keys and messages are
+//! Two copies of one request name the same account, and that account is read before idempotency keys and messages are
 //! looked up. The second copy therefore sees the outcome of the first copy, even if another process executed the first.
+//! An optimistic batch may miss that outcome, but then its write fails.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,12 +13,14 @@ use dujiang_sdk::{
 use tokio_postgres::Row;
 use uuid::Uuid;
 
+use super::cache::{AccountCache, Origin};
 use super::command::Command;
 use super::holds::{HOLD_CONTEXT, HoldBook};
 use super::reversals::{PENDING_RECALLS, ReversalBook};
 use crate::common::rows::parse_account_number;
 use crate::engine::keys::UsedKeys;
-use crate::ledger::locking::{LOCK_FOR_BATCH, LockedAccounts, TRY_LOCK_FOR_BATCH};
+use crate::ledger::account::LockedAccount;
+use crate::ledger::locking::{LOCK_FOR_BATCH, LockedAccounts, READ_FOR_BATCH, TRY_LOCK_FOR_BATCH};
 use crate::ledger::originals::{Original, TRY_LOCK_ORIGINALS};
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{ALLOCATE_AND_CHECK_KEYS, PostingWriter};
@@ -34,9 +36,18 @@ const ENTRIES_MAX: i64 = 2;
 const EXISTING: &str =
     "SELECT account FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[])))";
 
-/// The rows that a batch has locked and read before it decides its commands.
+/// Selects the version of the rows that this transaction writes, and the number of products with limits or fees. Fails
+/// if there are more than the `$1` products that the batch's cached accounts assume.
+const ORIGIN: &str = "
+    SELECT pg_current_xact_id()::xid::text::oid AS version, count(*) AS products, require_unchanged(count(*) <= $1)
+    FROM products_with_conditions";
+
+/// The rows that a batch has read before it decides its commands.
 pub(super) struct Reads {
     pub(super) accounts: LockedAccounts,
+    pub(super) origin: Origin,
+    /// The version of every account that the batch changes.
+    pub(super) version: u32,
     /// The accounts that exist, but could not be locked or are being migrated. Commands on these accounts must be
     /// retried.
     pub(super) busy: HashSet<AccountNumber>,
@@ -55,9 +66,13 @@ pub(super) struct Reads {
 /// The parameters of the statements that lock and read a batch's rows, collected from all commands.
 #[derive(Default)]
 struct Parameters<'a> {
-    accounts: Vec<String>,
-    /// The accounts whose holder's name the batch must read, for example for a credit that names its creditor.
-    named: Vec<String>,
+    accounts: Vec<AccountNumber>,
+    /// The accounts whose holder's name the batch needs, for example for a credit that names its creditor.
+    named: HashSet<AccountNumber>,
+    /// The accounts that the batch must read, and the named accounts among them.
+    uncached: Vec<String>,
+    uncached_named: Vec<String>,
+    products_with_conditions_max: i64,
     entries: i64,
     keys: Vec<&'a str>,
     hold_keys: Vec<&'a str>,
@@ -78,21 +93,20 @@ struct Parameters<'a> {
 impl<'a> Parameters<'a> {
     fn add(&mut self, command: &'a Command) {
         self.entries += ENTRIES_MAX;
-        command.for_each_account(|account| self.accounts.push(account.to_string()));
+        command.for_each_account(|account| self.accounts.push(account));
         if let Some(key) = command.key() {
             self.keys.push(key.as_str());
         }
 
         match command {
             Command::Post(_, instruction) => {
-                self.named
-                    .extend(instruction.named_account().map(String::from));
+                self.named.extend(instruction.named_account());
             }
             Command::Hold(_, hold) => {
                 self.hold_keys.push(hold.key.as_str());
                 if let Some(id) = hold.hold() {
                     self.holds.push(id);
-                    self.named.push(hold.account.to_string());
+                    self.named.insert(hold.account);
                 } else {
                     self.placing.push(hold.account.to_string());
                 }
@@ -101,7 +115,7 @@ impl<'a> Parameters<'a> {
             Command::Credit(credit) => {
                 self.credits.push(credit.incoming.message.id);
                 if credit.content.details.creditor.is_some() {
-                    self.named.push(credit.to.to_string());
+                    self.named.insert(credit.to);
                 }
             }
             Command::Recall(recall) => self.recalled.push(recall.content.transfer),
@@ -114,25 +128,64 @@ impl<'a> Parameters<'a> {
         }
     }
 
+    /// Takes the batch's accounts out of the cache. Returns those that the batch can use, and lists the others.
+    fn take_cached(
+        &mut self,
+        connection: FencedConnection<'_>,
+        cache: &AccountCache,
+    ) -> (Origin, Vec<LockedAccount>) {
+        self.accounts.sort_unstable();
+        self.accounts.dedup();
+
+        let (origin, mut cached) =
+            cache.take(connection.unit().name(), connection.epoch(), &self.accounts);
+        cached.retain(|account| {
+            connection.is_optimistic
+                && (account.holder.is_some() || !self.named.contains(&account.number))
+        });
+        self.products_with_conditions_max = if cached.is_empty() {
+            i64::MAX
+        } else {
+            origin.products_with_conditions
+        };
+
+        let mut hits = cached.iter().peekable();
+        for number in &self.accounts {
+            if hits.next_if(|account| account.number == *number).is_none() {
+                self.uncached.push(number.to_string());
+                if self.named.contains(number) {
+                    self.uncached_named.push(number.to_string());
+                }
+            }
+        }
+
+        (origin, cached)
+    }
+
     /// The batch's read statements in the order of their execution. A statement that no command needs is `None`.
     fn statements<'s>(
         &'s self,
         inbox: &'s InboxCheck,
-        wait_for_locks: bool,
-    ) -> [Option<BoundStatement<'s>>; 9] {
-        let (lock_holds, lock_accounts) = if wait_for_locks {
+        connection: FencedConnection<'_>,
+    ) -> [Option<BoundStatement<'s>>; 10] {
+        let (lock_holds, read_accounts) = if connection.is_optimistic {
+            (LOCK_HOLDS, READ_FOR_BATCH)
+        } else if connection.wait_for_locks {
             (LOCK_HOLDS, LOCK_FOR_BATCH)
         } else {
             (TRY_LOCK_HOLDS, TRY_LOCK_FOR_BATCH)
         };
 
         [
-            (!self.holds.is_empty()).then(|| BoundStatement::new(lock_holds, &[&self.holds])),
             Some(BoundStatement::new(
-                lock_accounts,
-                &[&self.accounts, &self.named],
+                ORIGIN,
+                &[&self.products_with_conditions_max],
             )),
-            (!wait_for_locks).then(|| BoundStatement::new(EXISTING, &[&self.accounts])),
+            (!self.holds.is_empty()).then(|| BoundStatement::new(lock_holds, &[&self.holds])),
+            (!self.uncached.is_empty()).then(|| {
+                BoundStatement::new(read_accounts, &[&self.uncached, &self.uncached_named])
+            }),
+            (!connection.wait_for_locks).then(|| BoundStatement::new(EXISTING, &[&self.uncached])),
             Some(BoundStatement::new(
                 ALLOCATE_AND_CHECK_KEYS,
                 &[&self.entries, &self.keys],
@@ -148,10 +201,11 @@ impl<'a> Parameters<'a> {
     }
 }
 
-/// Begins the batch's transaction, locks and reads the rows that the commands need, and authorizes the instructions and
+/// Begins the batch's transaction, reads the rows that the commands need, and authorizes the instructions and
 /// hold commands.
 pub(super) async fn read(
     connection: FencedConnection<'_>,
+    cache: &AccountCache,
     commands: &[&Command],
 ) -> Result<(Transaction, Reads), Failure> {
     let mut parameters = Parameters::default();
@@ -160,10 +214,12 @@ pub(super) async fn read(
     }
 
     let (begun, originals) = lock_originals(connection, &mut parameters).await?;
+    let (origin, cached) = parameters.take_cached(connection, cache);
     let inbox = InboxCheck::of(commands.iter().copied().filter_map(Command::incoming));
-    let statements = parameters.statements(&inbox, connection.wait_for_locks);
+    let statements = parameters.statements(&inbox, connection);
     let (tx, rows) = pipeline(connection, begun, statements).await?;
     let [
+        transaction,
         holds,
         locked,
         existing,
@@ -176,7 +232,9 @@ pub(super) async fn read(
     ] = rows;
 
     let mut accounts = LockedAccounts::from_rows(&locked)?;
+    accounts.restore(cached);
     let mut writer = PostingWriter::from_rows(&allocated)?;
+    writer.continue_chains(accounts.last_payments());
     accounts.read_restrictions(&tx, writer.day()).await?;
     read_conditions(&tx, &mut accounts, &mut writer, parameters.keys.len()).await?;
 
@@ -191,7 +249,16 @@ pub(super) async fn read(
     let denied = authorize(&tx, commands, &accounts).await?;
     let has_open_gap = gap.first().map_or(Ok(false), |row| row.try_get(0))?;
 
+    let [transaction] = &transaction[..] else {
+        return Err(Failure::internal("a count returned no row"));
+    };
+
     let reads = Reads {
+        origin: Origin {
+            products_with_conditions: transaction.try_get("products")?,
+            ..origin
+        },
+        version: transaction.try_get("version")?,
         busy: busy(&existing, &accounts)?,
         holds: HoldBook::from_rows(
             &holds,
@@ -239,7 +306,7 @@ async fn lock_originals(
         .iter()
         .flat_map(|original| original.parties.numbers())
         .filter(|account| connection.unit().owns(account.slot()));
-    parameters.accounts.extend(parties.map(String::from));
+    parameters.accounts.extend(parties);
 
     Ok((Some(tx), originals))
 }

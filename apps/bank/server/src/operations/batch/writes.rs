@@ -2,13 +2,18 @@
 
 use dujiang_sdk::{BoundStatement, IdempotencyRecords, InboxRecords, Outbox};
 
+use super::cache::Origin;
 use super::holds::HoldRows;
 use super::reversals::ReversalRows;
+use super::verification::Verification;
 use crate::engine::payee::PaymentQueue;
+use crate::ledger::account::LockedAccount;
 use crate::ledger::usage::UsageRows;
 use crate::ledger::writer::PostingRows;
 
 pub(super) struct Writes {
+    /// `None` if the batch has locked its accounts.
+    pub(super) verification: Option<Verification>,
     pub(super) postings: PostingRows,
     pub(super) outbox: Outbox,
     pub(super) inbox: InboxRecords,
@@ -17,13 +22,19 @@ pub(super) struct Writes {
     pub(super) usage: UsageRows,
     pub(super) holds: HoldRows,
     pub(super) reversals: ReversalRows,
+    /// The accounts with inline entries as the commit leaves them, for the cache.
+    pub(super) paid_accounts: Vec<LockedAccount>,
+    pub(super) origin: Origin,
 }
 
 impl Writes {
     pub(super) fn statements(&self) -> Vec<BoundStatement<'_>> {
         let [inline_postings, other_postings] = self.postings.statements();
+        let verification = self.verification.as_ref();
         [
+            verification.map(Verification::before),
             inline_postings,
+            verification.and_then(Verification::after),
             other_postings,
             self.outbox.send(),
             self.inbox.record(),
