@@ -143,7 +143,7 @@ async fn indexed_reads_match_a_scan_of_both_formats() {
     let (world, admin, accounts) = unconverted_world().await;
     pay(&world, &accounts).await;
     admin
-        .batch_execute("SET jit = off; UPDATE ledger_format SET is_inline = true")
+        .batch_execute("SET jit = off; UPDATE ledger_format SET is_inline = true, linked_after = 0")
         .await
         .unwrap();
     pay(&world, &accounts).await;
@@ -224,6 +224,14 @@ async fn schema_guards_inline_entries() {
     let admin = world.units[0].postgres.admin().await;
     let transfer = |changes| transfer_sql(&payer, &payee, &changes);
     let valid = transfer(json!({}));
+    let deposit = number(&admin, "SELECT first_entry FROM postings").await;
+    let key = lines(&admin, "SELECT idempotency_key FROM postings").await.remove(0);
+    let linked = |mut changes: Value| {
+        let columns = changes.as_object_mut().unwrap();
+        columns.entry("account_link").or_insert(deposit.into());
+        columns.entry("payee_link").or_insert(0.into());
+        transfer(changes)
+    };
 
     let close_day = "INSERT INTO closed_days (day, last_entry) SELECT day, 0 FROM business_day";
     let fence = format!(
@@ -252,6 +260,24 @@ async fn schema_guards_inline_entries() {
             "plain payment",
         ),
         (transfer(json!({"last_entry": 1_002})), "plain payment"),
+        (linked(json!({"payee_link": null})), "plain payment"),
+        (linked(json!({"account_link": 0})), "does not match"),
+        (linked(json!({"payee_link": deposit})), "does not match"),
+        (linked(json!({"account_balance": 100})), "does not match"),
+        (
+            linked(json!({"amount_minor": 101, "account_balance": -1, "payee_balance": 101})),
+            "balance_not_below_limit",
+        ),
+        (linked(json!({"idempotency_key": key})), "postings_by_key"),
+        (
+            linked(json!({"booking_day": "2026-01-04", "value_day": "2026-01-04"})),
+            "does not match",
+        ),
+        (
+            format!("UPDATE ledger_format SET linked_after = NULL; {}", linked(json!({}))),
+            "converted ledger",
+        ),
+        ("UPDATE postings SET account_link = 5".to_owned(), "is rejected"),
         (
             transfer(json!({"value_day": "2020-01-01"})),
             "plain payment",
@@ -291,7 +317,8 @@ async fn schema_guards_inline_entries() {
         assert!(message.contains(expected), "{sql}: {message}");
     }
 
-    admin.batch_execute(&valid).await.unwrap();
+    admin.batch_execute(&format!("BEGIN; {valid}; ROLLBACK")).await.unwrap();
+    admin.batch_execute(&linked(json!({}))).await.unwrap();
     assert_eq!(world.balance(&payee).await, 5);
     invariants::audit(&world).await;
 }
@@ -328,7 +355,7 @@ async fn pay_in_bulk(world: &World, accounts: &[Vec<String>], count: usize) {
 #[ignore = "full: seeds two units, and makes 12,000 transfers"]
 async fn payment_stays_within_its_storage_budget() {
     const PAYMENTS: u16 = 12_000;
-    const LEDGER_BYTES_MAX: i64 = 790;
+    const LEDGER_BYTES_MAX: i64 = 650;
     const SIZES: [(&str, &str); 3] = [
         (
             "ledger",

@@ -41,9 +41,7 @@ async fn deposit(world: &World, key: &str, account: &str, minor: i64) -> ApiResp
 
 /// Runs a query in the first unit, and returns the first column of each row.
 async fn column(world: &World, sql: &str) -> Vec<String> {
-    let admin = world.units[0].postgres.admin().await;
-    let rows = admin.query(sql, &[]).await.unwrap();
-    rows.iter().map(|row| row.get(0)).collect()
+    world.column(0, sql).await
 }
 
 async fn execute(world: &World, unit: usize, sql: &str) {

@@ -49,7 +49,7 @@ pub(crate) async fn audit(world: &World) -> Audit {
     for unit in &world.units {
         let admin = unit.postgres.admin().await;
         admin
-            .batch_execute("BEGIN; LOCK TABLE postings IN EXCLUSIVE MODE")
+            .batch_execute("SET jit = off; BEGIN; LOCK TABLE postings IN EXCLUSIVE MODE")
             .await
             .unwrap();
         sessions.push(admin);
@@ -132,6 +132,15 @@ async fn audit_unit(
             "{posting} has {count} entries that sum to {sum}"
         );
     }
+
+    let sql = "
+        WITH scanned AS (SELECT * FROM entries WHERE balance_after IS NOT NULL)
+        SELECT entry FROM ((TABLE scanned EXCEPT ALL TABLE account_entries)
+            UNION ALL (TABLE account_entries EXCEPT ALL TABLE scanned)) AS differences";
+    assert!(
+        client.query(sql, &[]).await.unwrap().is_empty(),
+        "the chains and indexes find every entry of an account once"
+    );
 
     audit.cash += by_account.remove("cash").unwrap_or(0);
     audit.in_transit += by_account.remove("in_transit").unwrap_or(0);

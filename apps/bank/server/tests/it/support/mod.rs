@@ -282,6 +282,31 @@ impl World {
             .await
     }
 
+    /// Sends transfers from one account in one bulk request, and returns their postings. All must be booked.
+    pub(crate) async fn transfer_all(&self, from: &str, payments: &[(&str, i64)]) -> Vec<String> {
+        let transfer = |(to, minor): &(&str, i64)| {
+            serde_json::json!({"key": fresh_key(), "to": to, "amount": amount(*minor), "text": "\"租\\金\" 😀"})
+        };
+        let transfers: Vec<Value> = payments.iter().map(transfer).collect();
+        let path = format!("/v1/accounts/{from}/bulk-transfers");
+        let body = serde_json::json!({"transfers": transfers});
+        let response = self.post(&path, &fresh_key(), body).await;
+
+        let posting = |index: usize| {
+            let posting = response.body["outcomes"][index]["receipt"]["posting"].as_str();
+            posting.unwrap_or_else(|| panic!("{response:?}")).to_owned()
+        };
+        (0..payments.len()).map(posting).collect()
+    }
+
+    /// Runs a query in a unit as the superuser, and returns the text in the first column of each row.
+    pub(crate) async fn column(&self, unit: usize, sql: &str) -> Vec<String> {
+        let admin = self.units[unit].postgres.admin().await;
+        admin.batch_execute("SET jit = off").await.unwrap();
+        let rows = admin.query(sql, &[]).await.unwrap();
+        rows.iter().map(|row| row.get(0)).collect()
+    }
+
     /// Sends a transfer once, without retries.
     pub(crate) async fn transfer_once(
         &self,
