@@ -15,15 +15,16 @@ CREATE OR REPLACE FUNCTION customer_slot(customer text)
 RETURNS integer
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
+    -- The remainder of each half of a byte, for the reversed polynomial 0xEDB88320.
+    remainders CONSTANT bigint[] := '[0:15]={0, 498536548, 997073096, 651767980, 1994146192, 1802195444, 1303535960,
+        1342533948, 3988292384, 4027552580, 3604390888, 3412177804, 2607071920, 2262029012, 2685067896, 3183342108}';
+    -- 0xFFFFFFFF.
     crc bigint := 4294967295;
 BEGIN
-    -- 3988292384 is the reversed polynomial 0xEDB88320, and 4294967295 is 0xFFFFFFFF.
     FOR place IN 1..length(customer) LOOP
         crc := crc # ascii(substr(customer, place, 1));
-
-        FOR shift IN 1..8 LOOP
-            crc := (crc >> 1) # ((crc & 1) * 3988292384);
-        END LOOP;
+        crc := (crc >> 4) # remainders[crc & 15];
+        crc := (crc >> 4) # remainders[crc & 15];
     END LOOP;
 
     -- The low 14 bits are the remainder modulo 16384.

@@ -194,16 +194,21 @@ BEGIN
             AND first_entry <= pending.inherited_through
             -- Vouchers are kept, because they are reversed in the unit that owns their member's name.
             AND NOT coalesce(account_slot(account) <@ pending.kept, kind IN ('voucher', 'reversal'))
-            AND NOT EXISTS (
-                SELECT FROM entries_between(first_entry, last_entry) AS leg
-                WHERE leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept
-            )
-        RETURNING posting, first_entry, last_entry
+            AND CASE
+                -- Inline entries are those of the account and of the payee.
+                WHEN account_balance IS NOT NULL
+                    THEN payee_balance IS NULL OR NOT account_slot(to_account) <@ pending.kept
+                ELSE NOT EXISTS (
+                    SELECT FROM entries_between(first_entry, last_entry) AS leg
+                    WHERE leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept
+                )
+            END
+        RETURNING posting, first_entry, last_entry, account_balance
     ),
     legs AS (
         DELETE FROM entry_rows AS entries
         USING deleted
-        WHERE entry BETWEEN first_entry AND last_entry AND entries.posting = deleted.posting
+        WHERE account_balance IS NULL AND entry BETWEEN first_entry AND last_entry AND entries.posting = deleted.posting
     )
     SELECT array_agg(posting)
     INTO foreign_postings

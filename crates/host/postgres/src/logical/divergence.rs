@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::LogicalReplication;
 use super::inventory::{Privileges, comparison_token, schema_differences};
+use super::postponed::has_postponed;
 use super::publisher::check_published;
-use super::unvalidated_checks::are_postponed;
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::sql::Session;
@@ -99,7 +99,7 @@ impl DivergenceMonitor {
             .connect_publisher(&replication.publisher()?)
             .await?;
         let subscriber = replica.maintenance_session().await?;
-        if are_postponed(&subscriber).await? {
+        if has_postponed(&subscriber).await? {
             return Ok(ReplicationState::Copying);
         }
 

@@ -26,12 +26,12 @@ pub(crate) mod declared_roles;
 pub(crate) mod divergence;
 pub(crate) mod dump;
 pub(crate) mod inventory;
+mod postponed;
 pub(crate) mod preflight;
 pub(crate) mod privileges;
 pub(crate) mod publisher;
 pub(crate) mod stream;
 pub(crate) mod subscriber;
-mod unvalidated_checks;
 pub(crate) mod views;
 
 use crate::replica::Replica;

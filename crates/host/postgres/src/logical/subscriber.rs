@@ -17,10 +17,10 @@ use super::LogicalReplication;
 use super::comparison::refresh_and_compare;
 use super::dump::{DUMP_ARGS, executable_sql};
 use super::inventory::Privileges;
+use super::postponed::{create_postponed, has_postponed, postpone};
 use super::privileges::copy_privileges;
 use super::publisher::{drop_slots, unpublish};
 use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker};
-use super::unvalidated_checks;
 use crate::configuration::config::conninfo;
 use crate::configuration::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
 use crate::configuration::state::Upstream;
@@ -144,7 +144,7 @@ impl LogicalReplication<'_> {
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
         copy_privileges(&remote, &local).await?;
-        unvalidated_checks::postpone(&self.replica.maintenance_session().await?).await?;
+        Box::pin(postpone(&self.replica.maintenance_session().await?)).await?;
 
         let connection = self.publisher_conninfo(publisher)?;
         subscribe(&local, &connection, NAME, Start::Copy).await?;
@@ -284,7 +284,8 @@ impl LogicalReplication<'_> {
         drop_slots(&session).await
     }
 
-    /// The state of the initial copy, as soon as it is complete or after 15 seconds. Fails if replication has stopped.
+    /// The state of the initial copy, as soon as it is complete or after 15 seconds. The call that finds all rows
+    /// copied also builds the postponed indexes. Fails if replication has stopped.
     pub async fn copy_progress(self) -> Result<CopyProgress, PostgresError> {
         let session = self.replica.new_session().await?;
         let mut poll = Retry::every(PROGRESS_POLL).within(PROGRESS_WAIT);
@@ -295,10 +296,10 @@ impl LogicalReplication<'_> {
 
             let CopyProgress { ready, tables } =
                 session.row("read the copy's progress", sql).await?;
-            if ready == tables && unvalidated_checks::are_postponed(&session).await? {
+            if ready == tables && has_postponed(&session).await? {
                 let remote = self.connect_publisher(&self.publisher()?).await?;
                 let local = self.replica.maintenance_session().await?;
-                Box::pin(unvalidated_checks::add(&remote, &local)).await?;
+                Box::pin(create_postponed(&remote, &local)).await?;
             }
             if ready == tables || !poll.pause().await {
                 return Ok(CopyProgress { ready, tables });

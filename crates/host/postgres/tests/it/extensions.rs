@@ -153,7 +153,6 @@ async fn logical_copy_has_extensions_unvalidated_checks_and_unlogged_tables() {
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
     let subscriber = LogicalReplication::new(&target.replica);
-    Box::pin(subscriber.copy_progress()).await.unwrap();
     run(
         &app,
         &["INSERT INTO branches VALUES (2, 31); UPDATE leases SET id = 2"],

@@ -173,16 +173,51 @@ pub(crate) async fn publish(source: &Replica, admin: &Client) -> Publisher {
 /// Copies one primary into another, on which `admin` is a superuser's session.
 pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client) -> Publisher {
     let publisher = Box::pin(publish(source, admin)).await;
-    Box::pin(LogicalReplication::new(target).copy_from(&publisher))
-        .await
-        .unwrap();
+    let subscriber = LogicalReplication::new(target);
+    Box::pin(subscriber.copy_from(&publisher)).await.unwrap();
 
-    wait_until(
-        admin,
-        "NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')",
-    )
-    .await;
+    wait_until(admin, COPIED).await;
+    Box::pin(subscriber.copy_progress()).await.unwrap();
     publisher
+}
+
+const COPIED: &str = "NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')";
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn secondary_indexes_are_built_after_the_copy_also_after_an_interruption() {
+    let dir = temp_dir();
+    let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    let (target, _target_lease) = Box::pin(primary(dir.path(), "b", &set(0, &[]))).await;
+    source.replica.open_admission().await.unwrap();
+    let app = source.connect().await.unwrap();
+    let admin = target.connect_as("dujiang").await.unwrap();
+    let schema = r#"
+        CREATE TABLE cards (id int CONSTRAINT kept_key PRIMARY KEY, number int, holder text, branch int);
+        CREATE UNIQUE INDEX "by INDEX holder" ON cards (lower(holder)) WHERE holder <> ' INDEX ';
+        COMMENT ON INDEX "by INDEX holder" IS 'the holder''s card';
+        CREATE INDEX by_branch ON cards (branch);
+        CREATE UNIQUE INDEX kept_referenced ON cards (number);
+        CREATE INDEX kept_sampled ON cards ((branch + 1)); ALTER INDEX kept_sampled ALTER 1 SET STATISTICS 500;
+        CREATE TABLE uses (card int REFERENCES cards (number)); CREATE INDEX kept_without_key ON uses (card);
+        INSERT INTO cards SELECT n, n, n, 1 FROM generate_series(1, 100) AS n"#;
+    run(&app, &[schema]).await;
+
+    let publisher = Box::pin(publish(&source.replica, &admin)).await;
+    let subscriber = LogicalReplication::new(&target.replica);
+    Box::pin(subscriber.copy_from(&publisher)).await.unwrap();
+    wait_until(&admin, COPIED).await;
+    let indexes = "FROM pg_indexes WHERE tablename IN ('cards', 'uses')";
+    assert_holds(&admin, &format!("count(*) = 4 AND bool_and(indexname ~ '^kept') {indexes}")).await;
+
+    // A failed build leaves an invalid index, as an interrupted build does.
+    let failing = "CREATE UNIQUE INDEX CONCURRENTLY by_branch ON public.cards (branch)";
+    assert_eq!(sqlstate(&admin, failing).await, Err(SqlState::UNIQUE_VIOLATION));
+    run(&app, &["UPDATE cards SET holder = 'Li Bing' WHERE id = 1"]).await;
+
+    Box::pin(subscriber.copy_progress()).await.unwrap();
+    assert_holds(&admin, &format!("count(*) = 6 {indexes}")).await;
+    assert_eq!(Box::pin(subscriber.compare_with(&publisher)).await.unwrap(), 100);
 }
 
 /// Asserts that a copy has the definitions of its original, and that each change of an expression makes them differ.
