@@ -1,4 +1,4 @@
-//! `dujiang-bank convert`: gives the ledger of an earlier release inline entries, between two audits.
+//! `dujiang-bank convert`: converts the ledger of an earlier release, between two audits.
 
 use std::error::Error;
 use std::io::Write as _;

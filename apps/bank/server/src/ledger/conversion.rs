@@ -1,10 +1,10 @@
-//! Moves the entries of existing payments into their postings' rows, one batch at a time.
+//! Gives existing payments inline entries and links, one batch at a time; see `functions/conversion.sql`.
 
 use dujiang_sdk::{Failure, Transaction, TransactionBody};
 
 const CONVERT: &str = "SELECT examined, converted FROM convert_postings($1)";
 
-/// A transaction that enables inline entries, and converts the plain payments among the next postings. The database
+/// A transaction that enables the new format, and converts the plain payments among the next postings. The database
 /// stores the position, so the transaction can be repeated after any failure, and from any process.
 #[derive(Debug, Clone, Copy)]
 pub struct ConvertPostings {
@@ -15,7 +15,7 @@ pub struct ConvertPostings {
 /// The result of [`ConvertPostings`].
 #[derive(Debug, Clone, Copy)]
 pub struct ConvertedBatch {
-    /// The number of postings whose entries have become inline.
+    /// The number of postings that have become linked payments.
     pub converted: i32,
     /// Whether the batch has reached the end of the ledger.
     pub is_last: bool,
