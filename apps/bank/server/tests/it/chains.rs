@@ -148,12 +148,20 @@ async fn both_units_of_a_split_can_read_every_entry_that_they_keep() {
             dujiang_sdk::testing::DATABASE
         );
         admin.batch_execute(&prepare).await.unwrap();
-        while admin.query_one("SELECT clean_up_split()", &[]).await.unwrap().get(0) {}
+        while admin
+            .query_one("SELECT clean_up_split()", &[])
+            .await
+            .unwrap()
+            .get(0)
+        {}
 
         let kept = "SELECT account FROM accounts";
         assert_eq!(world.column(0, kept).await, [accounts[0].as_str()]);
         let transfers = "SELECT count(*)::text FROM postings WHERE kind = 'transfer'";
-        assert_eq!(world.column(0, transfers).await, [if is_new { "120" } else { "180" }]);
+        assert_eq!(
+            world.column(0, transfers).await,
+            [if is_new { "120" } else { "180" }]
+        );
         assert_eq!(world.column(0, DISAGREEMENTS).await, NONE);
     }
 }

@@ -225,7 +225,9 @@ async fn schema_guards_inline_entries() {
     let transfer = |changes| transfer_sql(&payer, &payee, &changes);
     let valid = transfer(json!({}));
     let deposit = number(&admin, "SELECT first_entry FROM postings").await;
-    let key = lines(&admin, "SELECT idempotency_key FROM postings").await.remove(0);
+    let key = lines(&admin, "SELECT idempotency_key FROM postings")
+        .await
+        .remove(0);
     let linked = |mut changes: Value| {
         let columns = changes.as_object_mut().unwrap();
         columns.entry("account_link").or_insert(deposit.into());
@@ -274,10 +276,16 @@ async fn schema_guards_inline_entries() {
             "does not match",
         ),
         (
-            format!("UPDATE ledger_format SET linked_after = NULL; {}", linked(json!({}))),
+            format!(
+                "UPDATE ledger_format SET linked_after = NULL; {}",
+                linked(json!({}))
+            ),
             "converted ledger",
         ),
-        ("UPDATE postings SET account_link = 5".to_owned(), "is rejected"),
+        (
+            "UPDATE postings SET account_link = 5".to_owned(),
+            "is rejected",
+        ),
         (
             transfer(json!({"value_day": "2020-01-01"})),
             "plain payment",
@@ -317,7 +325,10 @@ async fn schema_guards_inline_entries() {
         assert!(message.contains(expected), "{sql}: {message}");
     }
 
-    admin.batch_execute(&format!("BEGIN; {valid}; ROLLBACK")).await.unwrap();
+    admin
+        .batch_execute(&format!("BEGIN; {valid}; ROLLBACK"))
+        .await
+        .unwrap();
     admin.batch_execute(&linked(json!({}))).await.unwrap();
     assert_eq!(world.balance(&payee).await, 5);
     invariants::audit(&world).await;

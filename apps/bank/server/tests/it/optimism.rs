@@ -12,7 +12,10 @@ async fn pay_after(world: &World, change: &str, minor: i64) -> (u16, String) {
     let payer = world.account(0, 100, 0).await;
     let payee = world.account(0, 0, 0).await;
     for _ in 0..10 {
-        assert_eq!(world.transfer(&fresh_key(), &payer, &payee, 1).await.status, 201);
+        assert_eq!(
+            world.transfer(&fresh_key(), &payer, &payee, 1).await.status,
+            201
+        );
     }
 
     let admin = world.units[0].postgres.admin().await;
@@ -49,14 +52,30 @@ async fn change_by_another_writer_decides_the_next_payment() {
     let conditions = "INSERT INTO products_with_conditions VALUES ('personal-current')";
 
     for (change, minor, expected) in [
-        ("SELECT block_debits('PAYER', 'fraud', NULL)", 1, (422, "account.blocked")),
-        ("UPDATE accounts SET state = 'closing' WHERE account = 'PAYEE'", 1, (422, "account.blocked")),
+        (
+            "SELECT block_debits('PAYER', 'fraud', NULL)",
+            1,
+            (422, "account.blocked"),
+        ),
+        (
+            "UPDATE accounts SET state = 'closing' WHERE account = 'PAYEE'",
+            1,
+            (422, "account.blocked"),
+        ),
         (hold, 60, (422, "account.insufficient_funds")),
-        (&post("PAYER", "cash"), 60, (422, "account.insufficient_funds")),
+        (
+            &post("PAYER", "cash"),
+            60,
+            (422, "account.insufficient_funds"),
+        ),
         // The remembered balance would reject this payment.
         (&post("cash", "PAYER"), 120, (201, "")),
         // The balance is the same again, but the entries in between have numbers of their own.
-        (&(post("cash", "PAYER") + &post("PAYER", "cash")), 1, (201, "")),
+        (
+            &(post("cash", "PAYER") + &post("PAYER", "cash")),
+            1,
+            (201, ""),
+        ),
         (conditions, 1, (201, "")),
     ] {
         let (status, code) = pay_after(&world, change, minor).await;
@@ -74,8 +93,13 @@ async fn payee_sees_the_payers_new_name() {
     let payee = world.account(1, 0, 0).await;
 
     for name in ["Li Bing", "李冰"] {
-        world.column(0, &format!("UPDATE customers SET name = '{name}'")).await;
-        let posting = world.transfer(&fresh_key(), &payer, &payee, 1).await.text("posting");
+        world
+            .column(0, &format!("UPDATE customers SET name = '{name}'"))
+            .await;
+        let posting = world
+            .transfer(&fresh_key(), &payer, &payee, 1)
+            .await
+            .text("posting");
         world.await_state(&payer, &posting, "completed").await;
 
         let sql = format!("SELECT payer_name FROM postings WHERE peer_posting = '{posting}'");
@@ -89,7 +113,10 @@ async fn rejection_that_commits_after_the_batch_has_read_keeps_its_key() {
     let world = World::new(1).await;
     let payer = world.account(0, 100, 0).await;
     let payee = world.account(0, 0, 0).await;
-    assert_eq!(world.transfer("sample", &payer, &payee, 500).await.status, 422);
+    assert_eq!(
+        world.transfer("sample", &payer, &payee, 500).await.status,
+        422
+    );
 
     // Like another instance, this session records a rejection. Its lock stops the batch after the batch has read.
     let other = world.units[0].postgres.admin().await;
@@ -99,7 +126,10 @@ async fn rejection_that_commits_after_the_batch_has_read_keeps_its_key() {
         SELECT replace(key, 'sample', 'twice'), request_hash, status, body FROM dujiang_idempotency WHERE key LIKE '% sample'";
     other.batch_execute(reject).await.unwrap();
     let commit = async {
-        wait_for("the batch waits", || async { world.column(0, BLOCKED).await.pop() }).await;
+        wait_for("the batch waits", || async {
+            world.column(0, BLOCKED).await.pop()
+        })
+        .await;
         other.batch_execute("COMMIT").await.unwrap();
     };
 
@@ -126,7 +156,13 @@ async fn batches_and_single_transactions_never_overdraw_together() {
         for _ in 0..10 {
             let response = world.post(&path, &fresh_key(), body.clone()).await;
             booked += i64::from(response.status == 201);
-            assert!(matches!(response.brief(), (201, _) | (422, "account.insufficient_funds")), "{response:?}");
+            assert!(
+                matches!(
+                    response.brief(),
+                    (201, _) | (422, "account.insufficient_funds")
+                ),
+                "{response:?}"
+            );
         }
         booked
     };

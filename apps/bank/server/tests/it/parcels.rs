@@ -28,7 +28,13 @@ async fn complete(world: &World, payer: &str, postings: &[String]) {
 async fn stalled_parcel(world: &World, payer: &str, payee: &str) -> Vec<String> {
     world.gateway.stall_messages(true);
     let postings = world.transfer_all(payer, &[(payee, 20), (payee, 30)]).await;
-    assert_eq!(world.column(0, "SELECT destination FROM pending_parcels").await.len(), 1);
+    assert_eq!(
+        world
+            .column(0, "SELECT destination FROM pending_parcels")
+            .await
+            .len(),
+        1
+    );
     postings
 }
 
@@ -45,7 +51,9 @@ async fn transfers_of_a_batch_share_one_row_and_are_in_transit_until_it_arrives(
     assert_eq!(world.column(0, ROWS).await, ["parcel"]);
 
     for posting in &postings {
-        let shown = world.get(&format!("/v1/accounts/{payer}/postings/{posting}")).await;
+        let shown = world
+            .get(&format!("/v1/accounts/{payer}/postings/{posting}"))
+            .await;
         assert_eq!(shown.text("state"), "in_transit");
     }
 
@@ -62,7 +70,9 @@ async fn rejected_transfer_is_refunded_and_its_neighbours_arrive_once() {
         .transfer_all(&payer, &[(&payee, 20), (&missing, 7), (&payee, 30)])
         .await;
 
-    world.await_state(&payer, &postings.remove(1), "reversed").await;
+    world
+        .await_state(&payer, &postings.remove(1), "reversed")
+        .await;
     complete(&world, &payer, &postings).await;
     assert_eq!(world.column(0, ROWS).await, ["credit"; 3]);
     assert_balances(&world, &payer, &payee, 50).await;
@@ -72,7 +82,9 @@ async fn rejected_transfer_is_refunded_and_its_neighbours_arrive_once() {
 #[ignore = "extended: starts the bank and PostgreSQL"]
 async fn unpacked_message_has_the_bytes_of_a_message_that_was_sent_alone() {
     let (world, payer, payee) = world().await;
-    world.column(0, r#"UPDATE customers SET name = '李 "冰" \ /'"#).await;
+    world
+        .column(0, r#"UPDATE customers SET name = '李 "冰" \ /'"#)
+        .await;
     let alone = world.transfer_all(&payer, &[(&payee, 20)]).await;
     complete(&world, &payer, &alone).await;
 
@@ -92,7 +104,11 @@ async fn parcel_survives_lost_responses_and_the_loss_of_its_relay() {
     world.gateway.stall_messages(false);
     world.units[0].bank.start().await;
 
-    world.gateway.set_faults(Faults { lose_response: 30, lose_message: 20, duplicate: 30 });
+    world.gateway.set_faults(Faults {
+        lose_response: 30,
+        lose_message: 20,
+        duplicate: 30,
+    });
     for _ in 0..10 {
         postings.extend(world.transfer_all(&payer, &[(payee.as_str(), 1); 3]).await);
     }
@@ -107,7 +123,10 @@ async fn late_parcel_leaves_the_time_of_each_delivery() {
     let (world, payer, payee) = world().await;
     let postings = stalled_parcel(&world, &payer, &payee).await;
     world
-        .column(0, "UPDATE outbox.messages SET created_at = created_at - interval '1 hour'")
+        .column(
+            0,
+            "UPDATE outbox.messages SET created_at = created_at - interval '1 hour'",
+        )
         .await;
     world.gateway.stall_messages(false);
     complete(&world, &payer, &postings).await;
@@ -121,13 +140,20 @@ async fn late_parcel_leaves_the_time_of_each_delivery() {
 async fn restored_receiver_books_a_delivered_parcel_again() {
     let (mut world, payer, payee) = world().await;
     let time = world.back_up(1).await;
-    let postings = world.transfer_all(&payer, &[(&payee, 20), (&payee, 30)]).await;
+    let postings = world
+        .transfer_all(&payer, &[(&payee, 20), (&payee, 30)])
+        .await;
     complete(&world, &payer, &postings).await;
 
     world.restore(&[1], time, Replaced::Lost).await;
     assert_balances(&world, &payer, &payee, 50).await;
     assert_eq!(
-        world.column(1, "SELECT details ->> 'debtor' FROM detailed_postings WHERE kind = 'transfer_in'").await,
+        world
+            .column(
+                1,
+                "SELECT details ->> 'debtor' FROM detailed_postings WHERE kind = 'transfer_in'"
+            )
+            .await,
         ["Li Bing"; 3]
     );
 }
@@ -138,7 +164,11 @@ async fn restored_sender_delivers_the_parcels_of_both_databases() {
     let (mut world, payer, payee) = world().await;
     let mut postings = stalled_parcel(&world, &payer, &payee).await;
     let time = world.back_up(0).await;
-    postings.extend(world.transfer_all(&payer, &[(&payee, 4), (&payee, 5)]).await);
+    postings.extend(
+        world
+            .transfer_all(&payer, &[(&payee, 4), (&payee, 5)])
+            .await,
+    );
 
     world.restore(&[0], time, Replaced::Kept).await;
     world.gateway.stall_messages(false);
@@ -158,12 +188,18 @@ async fn split_leaves_a_parcelled_transfer_to_its_payers_unit() {
     for (kept, lost, expected) in [(&own, &others, &postings[..]), (&others, &own, &[])] {
         let split = format!("BEGIN; SELECT prepare_split({kept}, {lost}, false)");
         admin.batch_execute(&split).await.unwrap();
-        let rows = admin.query("SELECT id::text FROM outbox.pending ORDER BY id", &[]).await.unwrap();
+        let rows = admin
+            .query("SELECT id::text FROM outbox.pending ORDER BY id", &[])
+            .await
+            .unwrap();
         let pending: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
         assert_eq!(pending, expected);
         admin.batch_execute("ROLLBACK").await.unwrap();
     }
 
     world.gateway.stall_messages(false);
-    wait_for("the credits", || async { (world.balance(&payee).await == 51).then_some(()) }).await;
+    wait_for("the credits", || async {
+        (world.balance(&payee).await == 51).then_some(())
+    })
+    .await;
 }

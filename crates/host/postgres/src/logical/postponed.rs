@@ -15,7 +15,8 @@ use crate::sql::Session;
 /// The marker that a subscriber has while objects are postponed.
 const MARKER: &str = "postponed-constraints";
 /// Makes one server's definitions mean the same on another server, whose version may have other keywords.
-const PORTABLE_NAMES: &str = "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL quote_all_identifiers = on";
+const PORTABLE_NAMES: &str =
+    "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL quote_all_identifiers = on";
 
 /// A constraint or an index, as the statements that drop and create it.
 #[derive(Deserialize)]
@@ -87,10 +88,19 @@ pub(super) async fn create_postponed(
     publisher: &Session,
     subscriber: &Session,
 ) -> Result<(), PostgresError> {
-    let (checks, wanted, built) = (checks(publisher).await?, indexes(publisher).await?, indexes(subscriber).await?);
+    let (checks, wanted, built) = (
+        checks(publisher).await?,
+        indexes(publisher).await?,
+        indexes(subscriber).await?,
+    );
 
     // One transaction for all tables could deadlock with the apply worker.
-    for Object { drop, create, comment } in checks {
+    for Object {
+        drop,
+        create,
+        comment,
+    } in checks
+    {
         run(subscriber, &format!("{drop} {create} {comment}")).await?;
     }
 

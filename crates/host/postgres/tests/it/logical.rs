@@ -208,16 +208,26 @@ async fn secondary_indexes_are_built_after_the_copy_also_after_an_interruption()
     Box::pin(subscriber.copy_from(&publisher)).await.unwrap();
     wait_until(&admin, COPIED).await;
     let indexes = "FROM pg_indexes WHERE tablename IN ('cards', 'uses')";
-    assert_holds(&admin, &format!("count(*) = 4 AND bool_and(indexname ~ '^kept') {indexes}")).await;
+    assert_holds(
+        &admin,
+        &format!("count(*) = 4 AND bool_and(indexname ~ '^kept') {indexes}"),
+    )
+    .await;
 
     // A failed build leaves an invalid index, as an interrupted build does.
     let failing = "CREATE UNIQUE INDEX CONCURRENTLY by_branch ON public.cards (branch)";
-    assert_eq!(sqlstate(&admin, failing).await, Err(SqlState::UNIQUE_VIOLATION));
+    assert_eq!(
+        sqlstate(&admin, failing).await,
+        Err(SqlState::UNIQUE_VIOLATION)
+    );
     run(&app, &["UPDATE cards SET holder = 'Li Bing' WHERE id = 1"]).await;
 
     Box::pin(subscriber.copy_progress()).await.unwrap();
     assert_holds(&admin, &format!("count(*) = 6 {indexes}")).await;
-    assert_eq!(Box::pin(subscriber.compare_with(&publisher)).await.unwrap(), 100);
+    assert_eq!(
+        Box::pin(subscriber.compare_with(&publisher)).await.unwrap(),
+        100
+    );
 }
 
 /// Asserts that a copy has the definitions of its original, and that each change of an expression makes them differ.

@@ -284,9 +284,7 @@ impl World {
 
     /// Sends transfers from one account in one bulk request, and returns their postings. All must be booked.
     pub(crate) async fn transfer_all(&self, from: &str, payments: &[(&str, i64)]) -> Vec<String> {
-        let transfer = |(to, minor): &(&str, i64)| {
-            serde_json::json!({"key": fresh_key(), "to": to, "amount": amount(*minor), "text": "\"租\\金\" 😀"})
-        };
+        let transfer = |(to, minor): &(&str, i64)| serde_json::json!({"key": fresh_key(), "to": to, "amount": amount(*minor), "text": "\"租\\金\" 😀"});
         let transfers: Vec<Value> = payments.iter().map(transfer).collect();
         let path = format!("/v1/accounts/{from}/bulk-transfers");
         let body = serde_json::json!({"transfers": transfers});
