@@ -72,7 +72,7 @@ def run(options):
     comparison = harness.measure(benchmark, size, options.samples)
 
     print(benchmark.measures)
-    for name, text in comparison.byte_measurements().items():
+    for name, text in (comparison.byte_measurements() | comparison.proxy_measurements()).items():
         print(f"{name}: {text}")
     print("Ratio {ratio} ({spread}), target {target}: {verdict}".format(target=benchmark.target, **comparison.measurements()))
     if RESULT in os.environ:

@@ -3,7 +3,7 @@
 import math
 import statistics
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 # The range of five independent ratios contains their true median with a probability of 1 - 2 / 2^5, or 94 %.
 SAMPLES_MIN = 5
@@ -11,6 +11,8 @@ MET = "met"
 MISSED = "missed"
 UNDECIDED = "undecided"
 CHINESE_VERDICTS = {MET: "达成", MISSED: "未达成", UNDECIDED: "无法判定"}
+# The kinds of process between a client and a program, on either side.
+PROXIES = ("gateway", "sidecar", "sandbox", "haproxy")
 
 
 @dataclass(frozen=True)
@@ -23,7 +25,7 @@ class Sample:
     operations: int
     # CPU seconds by kind of process.
     cpu_s: dict
-    # The cores that the rest of the machine used meanwhile, including the idle other side.
+    # The cores that the rest of the machine used meanwhile.
     other_cores: float = 0
     failed_requests: int = 0
     # Bytes written, by name, such as "WAL".
@@ -66,6 +68,8 @@ class Series:
     # The amount of data before the first sample, such as "100,000 accounts in 330 MB".
     data: str
     samples: list
+    # The discarded samples after each restart. A restart is a checkpoint, so they write most of the full-page images.
+    warm_ups: list = field(default_factory=list)
 
     def median_text(self):
         """The median as text. For a sum, the median of each summand, such as "Feign 80.0, Dubbo 120"."""
@@ -76,19 +80,18 @@ class Series:
 
     def cpu_s_per_operation(self):
         """CPU seconds by kind of process."""
-        return self._per_operation(sample.cpu_s for sample in self.samples)
+        return _per_operation(self.samples, lambda sample: sample.cpu_s)
 
     def bytes_per_operation(self):
         """Written bytes by name."""
-        return self._per_operation(sample.written_bytes for sample in self.samples)
+        return _per_operation([*self.samples, *self.warm_ups], lambda sample: sample.written_bytes)
 
-    def _per_operation(self, amounts):
-        totals = Counter()
-        for amount in amounts:
-            totals.update(amount)
+    def of_proxies(self):
+        """The same samples, whose values are the operations per CPU second of the proxies alone."""
+        def convert(sample):
+            return replace(sample, value=sample.operations / sum(sample.cpu_s.get(kind, 0) for kind in PROXIES))
 
-        operations = sum(sample.operations for sample in self.samples)
-        return {name: total / operations for name, total in totals.most_common()}
+        return replace(self, samples=list(map(convert, self.samples)))
 
     def note(self):
         """One line with every sample, so that the record explains the published numbers."""
@@ -113,6 +116,8 @@ class Comparison:
     target: Target
     # The most bytes that Dujiang may write per operation, by name.
     bytes_max: dict = field(default_factory=dict)
+    # The target for the operations per CPU second of the proxies alone.
+    proxy_target: Target | None = None
     # The results of the operations that followed the rounds.
     notes: list = field(default_factory=list)
 
@@ -145,10 +150,18 @@ class Comparison:
             "cpu": "; ".join(duration(sum(side.cpu_s_per_operation().values())) for side in sides),
             "data": "; ".join(side.data for side in sides),
             **self.byte_measurements(),
+            **self.proxy_measurements(),
         }
 
+    def proxy_measurements(self):
+        """For example `proxy_ratio` and `proxy_verdict`."""
+        if not self.proxy_target:
+            return {}
+        texts = Comparison(self.ours.of_proxies(), self.peer.of_proxies(), self.proxy_target).measurements()
+        return {f"proxy_{name}": texts[name] for name in ("ours", "peer", "ratio", "spread", "verdict")}
+
     def byte_measurements(self):
-        """For example `wal` and `wal_verdict`. All rounds count together, because only some rounds follow a checkpoint."""
+        """For example `wal` and `wal_verdict`. All samples count together, because only some samples follow a checkpoint."""
         written = self.ours.bytes_per_operation()
         texts = {}
         for name, limit in self.bytes_max.items():
@@ -161,6 +174,15 @@ class Comparison:
         if len(self.ratios()) < SAMPLES_MIN:
             raise ValueError(f"a published result needs at least {SAMPLES_MIN} samples of each side")
         return {"measurements": self.measurements(), "notes": [self.ours.note(), self.peer.note(), *self.notes]}
+
+
+def _per_operation(samples, amounts_of):
+    totals = Counter()
+    for sample in samples:
+        totals.update(amounts_of(sample))
+
+    operations = sum(sample.operations for sample in samples)
+    return {name: total / operations for name, total in totals.most_common()}
 
 
 def alternate(rounds, sample_ours, sample_peer):

@@ -12,7 +12,7 @@ from .comparison import Sample
 
 TICKS = os.sysconf("SC_CLK_TCK")
 # The kinds of process that a result lists. All others, such as agents, Prometheus and Patroni, count as "other".
-KINDS = ("client", "gateway", "sidecar", "bank", "primary", "standby", "haproxy", "pgbouncer", "mariadbd", "java")
+KINDS = ("client", "gateway", "sidecar", "sandbox", "responder", "bank", "primary", "standby", "haproxy", "pgbouncer", "mariadbd", "java")
 
 
 @dataclasses.dataclass
@@ -88,6 +88,8 @@ class CpuTimer:
         if name == "postgres":
             # Every PostgreSQL process runs in its data directory.
             return "standby" if (process / "cwd" / "standby.signal").exists() else "primary"
+        if name == "haproxy" and "responder.cfg" in words:
+            return "responder"
         if name.startswith(("dujiang-bank-to", "pgbench")):
             return "client"
         return words.split("\0")[1] if name == "dujiang" and words else name.removeprefix("dujiang-")

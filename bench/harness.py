@@ -1,5 +1,6 @@
-"""The one procedure of every benchmark: warm up, alternate between Dujiang and the peer, and compare."""
+"""The one procedure of every benchmark: run Dujiang and the peer in turns, one at a time, and compare."""
 
+import contextlib
 import sys
 import time
 from collections.abc import Callable
@@ -34,22 +35,27 @@ class Side:
     data: str
     # Measures once, and returns a `Sample`.
     sample: Callable
+    # Returns the context of a turn: it starts the side's processes unless they run, and stops them at its end.
+    running: Callable = contextlib.nullcontext
     # Runs further operations after the last round of Dujiang's side, and yields a note for each.
-    afterwards: Callable = tuple
+    afterwards: Callable | None = None
 
 
 @dataclass(frozen=True)
 class Benchmark:
     # What the value of a sample is, with its unit.
     measures: str
-    # Takes a `Size`. Returns a context that starts both systems, yields our `Side` and the peer's `Side`, and stops the systems.
+    # Takes a `Size`. Returns a context that prepares both systems, yields our `Side` and the peer's `Side`, and removes the systems.
+    # Our side has the first turn, so the peer must be stopped when the context yields.
     start: Callable
     target: Target
     size: Size
-    # Whether a first round is discarded.
+    # Whether each turn begins with a sample that is discarded.
     warms_up: bool = True
     # Further targets: the most bytes per operation, by their name in `Sample.written_bytes`.
     bytes_max: dict = field(default_factory=dict)
+    # A further target, for the operations per CPU second of the proxies alone.
+    proxy_target: Target | None = None
 
 
 def measure(benchmark, size, rounds):
@@ -66,23 +72,43 @@ def measure(benchmark, size, rounds):
         return result
 
     progress("starting both systems")
-    with benchmark.start(replace(size, rounds=rounds)) as (ours, peer):
-        if benchmark.warms_up:
-            sample(ours, "warm-up")
-            sample(peer, "warm-up")
-        our_samples, peer_samples = alternate(rounds, lambda: sample(ours, "sample"), lambda: sample(peer, "sample"))
-        series = Series(ours.name, ours.data, our_samples), Series(peer.name, peer.data, peer_samples)
+    with benchmark.start(replace(size, rounds=rounds)) as (ours, peer), contextlib.ExitStack() as turn:
+        current = None
+        our_warm_ups = []
+
+        def switch_to(side):
+            """Returns False if the side already has the turn."""
+            nonlocal current
+            if side is current:
+                return False
+            turn.close()
+            turn.enter_context(side.running())
+            current = side
+            return True
+
+        def take(side):
+            if switch_to(side) and benchmark.warms_up:
+                warm_up = sample(side, "warm-up")
+                if side is ours:
+                    our_warm_ups.append(warm_up)
+            return sample(side, "sample")
+
+        our_samples, peer_samples = alternate(rounds, lambda: take(ours), lambda: take(peer))
+        # The first warm-up follows the seed, and not a restart.
+        series = Series(ours.name, ours.data, our_samples, our_warm_ups[1:]), Series(peer.name, peer.data, peer_samples)
 
         # The log keeps these results even if a later operation fails.
         for side in series:
             progress(side.note())
 
         notes = []
-        for note in ours.afterwards():
-            progress(note)
-            notes.append(note)
+        if ours.afterwards:
+            switch_to(ours)
+            for note in ours.afterwards():
+                progress(note)
+                notes.append(note)
 
-    return Comparison(*series, benchmark.target, benchmark.bytes_max, notes)
+    return Comparison(*series, benchmark.target, benchmark.bytes_max, benchmark.proxy_target, notes)
 
 
 def wait_until_quiet(timeout_s):

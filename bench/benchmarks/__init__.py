@@ -8,13 +8,13 @@ from ..systems.bank import BULK, SINGLE
 from . import cutovers, java, large_unit, ledger, many_units, services, traffic
 
 # The targets for the bytes that one payment adds to the primaries, and to their WAL.
-PAYMENT_BYTES_MAX = {"Storage": 500, "WAL": 1_500}
+PAYMENT_BYTES_MAX = {"Storage": 450, "WAL": 1_000}
 
 BENCHMARKS = {
     "transfers": Benchmark(
         "Single transfers per second, against pgbench",
         partial(ledger.transfers, SINGLE),
-        at_least(2),
+        at_least(3),
         Size(100_000),
         bytes_max=PAYMENT_BYTES_MAX,
     ),
@@ -22,12 +22,12 @@ BENCHMARKS = {
     "transfers-million": Benchmark(
         "Single transfers per second among a million accounts, against pgbench",
         partial(ledger.transfers, SINGLE),
-        at_least(1.5),
+        at_least(3),
         Size(1_000_000, seconds=5),
         bytes_max=PAYMENT_BYTES_MAX,
     ),
     "bulk-transfers": Benchmark(
-        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(4), Size(100_000)
+        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(7), Size(100_000)
     ),
     # A round takes about a minute, and no cache affects the expiry of a lease.
     "failover": Benchmark(
@@ -47,15 +47,15 @@ BENCHMARKS = {
         Size(10_000, seconds=3),
         warms_up=False,
     ),
-    "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1), Size(0)),
+    "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1.25), Size(0), proxy_target=at_least(2)),
     "database-endpoint": Benchmark(
-        "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(0.9), Size(100_000, seconds=5)
+        "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(1), Size(100_000, seconds=5)
     ),
     "mariadb": Benchmark(
-        "Transactions per second of a MariaDB service, against plain Galera", services.mariadb_transactions, at_least(0.85), Size(100_000)
+        "Transactions per second of a MariaDB service, against Galera with TLS", services.mariadb_transactions, at_least(0.85), Size(100_000)
     ),
     "kafka": Benchmark(
-        "Acknowledged messages per second of a Kafka service, against plain Kafka", services.kafka_messages, at_least(0.85), Size(0, seconds=5)
+        "Acknowledged messages per second of a Kafka service, against Kafka with TLS", services.kafka_messages, at_least(0.85), Size(0, seconds=5)
     ),
     # Each side's first build is its warm-up.
     "java-deploy": Benchmark(
@@ -91,7 +91,7 @@ EXPERIMENTS = {
     "large-unit": Benchmark(
         "Single transfers per second in one unit whose data is four times its memory, against pgbench",
         large_unit.start,
-        at_least(1.2),
+        at_least(2),
         Size(5_000_000, seconds=20),
     ),
     "many-units": Benchmark(

@@ -63,7 +63,7 @@ def failover(size, is_silent=False):
             patroni.wait_healthy()
             return gap
 
-        yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+        yield _against_patroni(bank, sample_ours, patroni, sample_peer)
 
 
 @contextlib.contextmanager
@@ -84,7 +84,13 @@ def loaded_move(size):
             with patroni.background_load(peer_rate):
                 return sample_write_gap(patroni.writer, patroni.switchover, patroni.directory)
 
-        yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+        yield _against_patroni(bank, sample_ours, patroni, sample_peer)
+
+
+def _against_patroni(bank, sample_ours, patroni, sample_peer):
+    with patroni.running():
+        peer_data = patroni.pgbench.data()
+    return Side("Dujiang", bank.describe_data(), sample_ours, bank.running), Side("Patroni", peer_data, sample_peer, patroni.running)
 
 
 def sample_loaded_move(bank, account, rate):
@@ -129,7 +135,7 @@ def major_upgrade(size):
         roll_back()
 
         data = bank.describe_data(UNIT)
-        yield Side("Dujiang", data, sample_ours), Side("pg_upgrade --link", data, lambda: _sample_pg_upgrade(bank, original))
+        yield Side("Dujiang", data, sample_ours, bank.running), Side("pg_upgrade --link", data, lambda: _sample_pg_upgrade(bank, original))
 
 
 def _prepare_for_pg_upgrade(server):

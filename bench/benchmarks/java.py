@@ -7,18 +7,20 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 
 from .. import ROOT
 from ..cpu import CpuTimer
 from ..harness import Side
-from ..systems import READY_S
+from ..systems import READY_S, self_signed
 from ..systems.dujiang import Dujiang
-from .traffic import DATA_CENTER, ENVIRONMENT, create_environment, find_instance, free_port, inside, is_listening, running, two_haproxies
+from .traffic import DATA_CENTER, ENVIRONMENT, create_environment, find_instance, free_port, haproxy, inside, is_listening, running
 
 PROJECT = ROOT / "bench/systems/echo"
 CALLER = "caller"
 CALLEE = "callee"
+CALLEE_DATA_CENTER = "chengdu-2"
 DUBBO_PORT = 20880
 LOOPBACK_AS_NUMBER = "2130706433"
 BASELINE_SAMPLES = 2
@@ -64,23 +66,26 @@ def deployment(_size):
             return timer.sample(timer.elapsed_s + ALLOWANCE_S, 1)
 
         data = f"a JAR of {(peer_project / 'target/echo-1.jar').stat().st_size / 1e6:.0f} MB"
-        yield Side("Dujiang", data, sample_ours), Side(f"Maven, the start and {ALLOWANCE_S} s", data, sample_peer)
+        yield Side("Dujiang", data, sample_ours, platform.running), Side(f"Maven, the start and {ALLOWANCE_S} s", data, sample_peer)
 
 
 @contextlib.contextmanager
 def calls(size):
-    """Both sides use the same two JVMs. The baseline is a call without a proxy, which only the callee itself can make."""
+    """Both sides use the same two JVMs on two hosts, so the platform keeps running.
+
+    The baseline is a call without a proxy, which only the callee itself can make.
+    """
     with Dujiang() as platform, contextlib.ExitStack() as stack:
         create_environment(platform)
-        deploy(platform, CALLEE)
+        deploy(platform, CALLEE, data_centers=[CALLEE_DATA_CENTER])
         deploy(platform, CALLER, services=[CALLEE])
         caller = find_instance(platform, CALLER, DATA_CENTER)
-        callee = find_instance(platform, CALLEE, DATA_CENTER)
+        callee = find_instance(platform, CALLEE, CALLEE_DATA_CENTER)
 
         direct = {"Feign": f"127.0.0.1:{callee.environment['PORT']}", "Dubbo": f"127.0.0.1:{DUBBO_PORT}"}
         discovered = dict.fromkeys(direct, "nacos")
         proxied = {
-            protocol: stack.enter_context(two_haproxies(caller, callee, direct[protocol], platform.directory, mode))
+            protocol: stack.enter_context(two_haproxies(caller, callee, direct[protocol], platform.directory / mode, mode))
             for protocol, mode in [("Feign", "http"), ("Dubbo", "tcp")]
         }
 
@@ -105,6 +110,27 @@ def calls(size):
 
         data = "responses of 9 bytes"
         yield Side("Dujiang", data, lambda: sample(discovered)), Side("HAProxy", data, lambda: sample(proxied))
+
+
+@contextlib.contextmanager
+def two_haproxies(caller, callee, program, directory, mode):
+    """Yields an address in the caller's network, which leads to the address `program` in the callee's network. `mode` is "http" or "tcp".
+
+    Like a sidecar, each process has one side in a sandbox, and the other side on the hosts' network with mutual TLS.
+    """
+    directory.mkdir()
+    identity = self_signed(directory)
+    tls = f"ssl crt {identity} ca-file {identity} verify required"
+    with contextlib.ExitStack() as stack:
+        between = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        with inside(caller):
+            entry = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        with inside(callee):
+            stack.enter_context(haproxy(directory / "second.cfg", f"fd@{between.fileno()} {tls}", f"mode {mode}\n    server next {program}", between))
+
+        action = f"mode {mode}\n    server next 127.0.0.1:{between.getsockname()[1]} {tls}"
+        stack.enter_context(haproxy(directory / "first.cfg", f"fd@{entry.fileno()}", action, entry))
+        yield f"127.0.0.1:{entry.getsockname()[1]}"
 
 
 def deploy(platform, name, **fields):

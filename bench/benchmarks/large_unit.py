@@ -41,8 +41,17 @@ def start(size):
         # The peer has as many bytes and as much memory, and so more accounts.
         _progress(bank, "loading the peer")
         postgres = peers.enter_context(ReplicatedPostgres(bank.settings(), data_bytes // PGBENCH_ACCOUNT_BYTES, memory_mib))
-        for data in [*(_data_directory(bank, dc) for dc in DATA_CENTERS), *postgres.directories()]:
-            memory.require_limit(data, memory_mib)
+
+        @contextlib.contextmanager
+        def cold(system, directories):
+            """A restarted server has a new cgroup, in which the pages from its previous turn would not count."""
+            with system.running():
+                for data in directories:
+                    memory.require_limit(data, memory_mib)
+                    memory.start_cold(data)
+                yield
+
+        for data in postgres.directories():
             memory.start_cold(data)
 
         _progress(bank, "calibrating the peer")
@@ -60,15 +69,12 @@ def start(size):
             peers.close()
             return _operate(bank, cutovers.MOVE_LOAD * statistics.median(rates[-size.rounds:]))
 
+        replicas = [bank.data / "dc" / dc / "units" / UNIT / "pgdata" for dc in DATA_CENTERS]
         limit = f" and {memory_mib:,} MiB of memory"
         yield (
-            dataclasses.replace(ours, data=ours.data + limit, sample=sample, afterwards=operate),
-            dataclasses.replace(peer, data=peer.data + limit),
+            dataclasses.replace(ours, data=ours.data + limit, sample=sample, running=lambda: cold(bank, replicas), afterwards=operate),
+            dataclasses.replace(peer, data=peer.data + limit, running=lambda: cold(postgres, postgres.directories())),
         )
-
-
-def _data_directory(bank, dc):
-    return bank.data / "dc" / dc / "units" / UNIT / "pgdata"
 
 
 def _progress(bank, text):

@@ -1,7 +1,6 @@
 """The bank's transfers against pgbench's TPC-B, with the same number of accounts and the same PostgreSQL settings."""
 
 import contextlib
-import os
 from collections.abc import Iterator
 
 from .. import Unsupported
@@ -9,19 +8,24 @@ from ..comparison import Sample
 from ..harness import Side, Size
 from ..systems.bank import Bank
 from ..systems.disk import disk
-from ..systems.dujiang import LAB
-from ..systems.pgbench import TPCB
+from ..systems.dujiang import LAUNCHERS
+from ..systems.pgbench import BRANCHES, TPCB
 from ..systems.postgres import ReplicatedPostgres
 
 # The peer runs with the best of these numbers of clients.
-PEER_CLIENTS = (8, 16, 32, 64)
+PEER_CLIENTS = (64, 128, 256) if LAUNCHERS else (8, 16, 32, 64)
+# A transaction locks its branch until the commit. With 15 ms between the regions, 20 branches would limit the peer to 1,300 per second.
+PEER_BRANCHES = 2_000 if LAUNCHERS else BRANCHES
 CALIBRATION_S = 2
 
 
 @contextlib.contextmanager
 def transfers(workload, size):
-    with Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
-        yield sides(bank, peer, workload, size)
+    with Bank(size.accounts) as bank:
+        settings = bank.settings()
+        settings["max_connections"] = max(int(settings["max_connections"]), max(PEER_CLIENTS) + 10)
+        with ReplicatedPostgres(settings, size.accounts, branches=PEER_BRANCHES) as peer:
+            yield sides(bank, peer, workload, size)
 
 
 @contextlib.contextmanager
@@ -29,16 +33,18 @@ def encryption(workload, size):
     """The peer is the same platform without encryption. Each side has a file system of its own."""
     with disk(is_encrypted=True) as secret, disk(is_encrypted=False) as plain:
         with Bank(size.accounts, parent=secret) as ours, Bank(size.accounts, parent=plain, net="127.91") as peer:
+            peer_data = peer.describe_data()
+            peer.stop()
             yield (
-                Side("Encrypted", ours.describe_data(), lambda: ours.sample_transfers(workload, size.seconds)),
-                Side("Not encrypted", peer.describe_data(), lambda: peer.sample_transfers(workload, size.seconds)),
+                Side("Encrypted", ours.describe_data(), lambda: ours.sample_transfers(workload, size.seconds), ours.running),
+                Side("Not encrypted", peer_data, lambda: peer.sample_transfers(workload, size.seconds), peer.running),
             )
 
 
 @contextlib.contextmanager
 def regional_commit(workload: tuple[str, int], size: Size) -> Iterator[tuple[Side, Side]]:
     """The peer is the same platform, whose commits wait only for another data center."""
-    if LAB not in os.environ:
+    if not LAUNCHERS:
         raise Unsupported("this experiment needs the lab's delays; run `chaos --exec bench/run regional-commit`")
 
     with Bank(size.accounts) as bank:
@@ -57,8 +63,10 @@ def sides(bank, peer, workload, size):
     def sample_peer(clients, seconds):
         return peer.pgbench.sample(TPCB, clients, seconds, [peer.data])
 
-    clients = max(PEER_CLIENTS, key=lambda count: sample_peer(count, CALIBRATION_S).value)
+    with peer.running():
+        clients = max(PEER_CLIENTS, key=lambda count: sample_peer(count, CALIBRATION_S).value)
+        peer_data = peer.pgbench.data()
     return (
-        Side("Dujiang", bank.describe_data(), lambda: bank.sample_transfers(workload, size.seconds)),
-        Side(f"pgbench with {clients} clients", peer.pgbench.data(), lambda: sample_peer(clients, size.seconds)),
+        Side("Dujiang", bank.describe_data(), lambda: bank.sample_transfers(workload, size.seconds), bank.running),
+        Side(f"pgbench with {clients} clients", peer_data, lambda: sample_peer(clients, size.seconds), peer.running),
     )

@@ -6,13 +6,12 @@ import dataclasses
 import json
 import pathlib
 import re
-import shutil
 import socket
 import subprocess
 
 from ..cpu import CpuTimer
 from ..harness import Side
-from ..systems import wait_until
+from ..systems import postgres, self_signed, wait_until
 from ..systems.dujiang import Dujiang
 from ..systems.pgbench import SELECT_ONLY, Pgbench
 
@@ -24,10 +23,11 @@ RESPONDER = "responder"
 ENVIRONMENT = "bench/services/dev"
 DATA_CENTER = "chengdu-1"
 HTTP_CONNECTIONS = 64
+RESPONSE = "http-request return status 200 content-type text/plain string ok"
 
 PGBOUNCER = """
 [databases]
-{name} = host={host} port={port} user={name} password={password}
+postgres = host={host} port={port} user=postgres
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = {listen}
@@ -36,8 +36,6 @@ user = postgres
 auth_type = any
 pool_mode = session
 server_tls_sslmode = require
-server_tls_cert_file = {identity}
-server_tls_key_file = {identity}
 """
 
 HAPROXY = """
@@ -59,9 +57,8 @@ listen service
 
 @dataclasses.dataclass
 class Instance:
-    """A running instance: its sidecar's process ID, and its program's environment and network namespace."""
+    """A running instance: its program's environment and network namespace."""
 
-    sidecar: int
     environment: dict
     network: pathlib.Path
 
@@ -83,45 +80,74 @@ def inside(instance):
 
 @contextlib.contextmanager
 def gateway(size):
-    """Both sides terminate the client's TLS, and reach the same program through a second proxy. Ours is the sidecar."""
+    """Both sides terminate the client's TLS, and reach the same kind of program on the same host."""
     with Dujiang() as platform:
         create_environment(platform)
         deploy_responder(platform, RESPONDER, DATA_CENTER)
-        instance = find_instance(platform, RESPONDER, DATA_CENTER)
         our_url = json.loads((platform.data / "dc" / DATA_CENTER / "units.json").read_text())["gateway"]
+        directory = platform.directory / "peer"
+        directory.mkdir()
+        identity = self_signed(directory)
+        port = free_port()
 
-        def sample(network, url):
-            with inside(network):
-                return sample_requests(url, size.seconds, platform.directory)
+        @contextlib.contextmanager
+        def run_peer():
+            program = f"127.0.0.1:{free_port()}"
+            between = directory / "second.socket"
+            with (
+                haproxy(directory / "responder.cfg", program, RESPONSE),
+                haproxy(directory / "second.cfg", between, f"server next {program}"),
+                haproxy(directory / "first.cfg", f"127.0.0.1:{port} ssl crt {identity}", f"server next {between}"),
+            ):
+                yield
 
-        with haproxy_hops(instance, platform.directory) as peer_url:
-            data = "responses of 2 bytes"
-            yield Side("Dujiang", data, lambda: sample(None, our_url)), Side("HAProxy", data, lambda: sample(instance, peer_url))
+        data = "responses of 2 bytes"
+        yield (
+            Side("Dujiang", data, lambda: sample_requests(our_url, size.seconds, platform.data), platform.running),
+            Side("HAProxy", data, lambda: sample_requests(f"https://127.0.0.1:{port}/", size.seconds, directory), run_peer),
+        )
 
 
 @contextlib.contextmanager
 def database_endpoint(size):
-    """Both sides read from the same primary over TLS. Only the sidecar also proves that each result is replicated."""
+    """Both sides read over TLS from a primary with the same settings."""
     with Dujiang() as platform:
         platform.run("app", "new", APPLICATION, "--template", "python")
         platform.run("app", "deploy", APPLICATION)
         platform.wait_healthy()
-        home = platform.home(APPLICATION)
-        instance = find_instance(platform, APPLICATION, home)
 
-        ours = Pgbench(instance.environment["DATABASE_URL"], size.accounts)
-        with inside(instance):
-            ours.initialize()
-            data = ours.data()
+        @contextlib.contextmanager
+        def our_client():
+            instance = find_instance(platform, APPLICATION, platform.home(APPLICATION))
+            with inside(instance):
+                yield Pgbench(instance.environment["DATABASE_URL"], size.accounts)
+
+        def sample_ours():
+            with our_client() as client:
+                return client.sample(SELECT_ONLY, DATABASE_CLIENTS, size.seconds, [platform.data])
+
+        with our_client() as client:
+            client.initialize()
+            data = client.data()
         platform.run("db", "backup", APPLICATION)  # Otherwise the first scheduled backup would run during a sample.
 
-        def sample(network, pgbench):
-            with inside(network):
-                return pgbench.sample(SELECT_ONLY, DATABASE_CLIENTS, size.seconds, [platform.directory])
+        with postgres.ReplicatedPostgres(platform.settings(APPLICATION), size.accounts) as servers:
+            port = free_port()
+            config = servers.data / "pgbouncer.ini"
+            config.write_text(PGBOUNCER.format(host=postgres.HOSTS[0], port=postgres.PORT, listen=port))
+            peer = Pgbench(f"postgresql://postgres@127.0.0.1:{port}/postgres", size.accounts)
 
-        with pgbouncer(platform, instance, home, platform.directory) as url:
-            peer = Pgbench(url, size.accounts)
-            yield Side("Dujiang", data, lambda: sample(instance, ours)), Side("PgBouncer", data, lambda: sample(None, peer))
+            @contextlib.contextmanager
+            def run_peer():
+                with servers.running(), running(["/usr/sbin/pgbouncer", "--quiet", config], lambda: is_listening(port)):
+                    yield
+
+            with run_peer():
+                peer_data = peer.data()
+            yield (
+                Side("Dujiang", data, sample_ours, platform.running),
+                Side("PgBouncer", peer_data, lambda: peer.sample(SELECT_ONLY, DATABASE_CLIENTS, size.seconds, [servers.data]), run_peer),
+            )
 
 
 def sample_requests(url, seconds, directory):
@@ -152,11 +178,10 @@ def deploy_responder(platform, name, dc):
     """Deploys an HAProxy that responds by itself, so that the program's latency is small and constant."""
     project = platform.directory / name
     project.mkdir()
-    action = "http-request return status 200 content-type text/plain string ok"
-    (project / "haproxy.cfg").write_text(HAPROXY.format(bind='"${HOST}:${PORT}"', action=action))
+    (project / "responder.cfg").write_text(HAPROXY.format(bind='"${HOST}:${PORT}"', action=RESPONSE))
     (project / "dujiang.yaml").write_text(json.dumps({
-        "name": name, "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
-        "files": ["haproxy.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
+        "name": name, "command": ["/usr/sbin/haproxy", "-db", "-f", "responder.cfg"],
+        "files": ["responder.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
         "singleton": False, "environment": ENVIRONMENT, "hostnames": [f"{name}.localhost"]}))
     platform.run("app", "deploy", name, "--scope", ENVIRONMENT)
 
@@ -175,70 +200,25 @@ def find_instance(platform, name, dc):
         except OSError:
             continue  # the process exited
         if "sidecar" in words and any(f"{platform.data}/dc/{dc}/" in word for word in words):
-            return Instance(parent, dict(variable.split("=", 1) for variable in variables if "=" in variable), process / "ns/net")
+            return Instance(dict(variable.split("=", 1) for variable in variables if "=" in variable), process / "ns/net")
     raise RuntimeError(f"no instance of {name} runs in {dc}")
 
 
 @contextlib.contextmanager
-def pgbouncer(platform, instance, dc, directory):
-    """Runs PgBouncer in front of the application's primary, with the sidecar's credentials. Yields its URL."""
-    words = pathlib.Path(f"/proc/{instance.sidecar}/cmdline").read_text().split("\0")
-    options = dict(word.split("=", 1) for word in words if "=" in word)
-    bindings = json.loads(pathlib.Path(options["--bindings"]).read_text())
-    identity = shutil.copy(options["--identity"], directory)
-    shutil.chown(identity, "postgres")
-
-    # The database listens on the gateway's address.
-    host = bindings["mesh"].rpartition(":")[0]
-    port = platform.units()[APPLICATION]["unit"]["status"]["placement"][dc]["port"]
-    password = bindings["passwords"][APPLICATION][0]["value"]
-    listen = free_port()
-    config = directory / "pgbouncer.ini"
-    config.touch(0o600)
-    config.write_text(PGBOUNCER.format(name=APPLICATION, host=host, port=port, password=password, listen=listen, identity=identity))
-    shutil.chown(config, "postgres")
-    with running(["/usr/sbin/pgbouncer", "--quiet", config], lambda: is_listening(listen)):
-        yield f"postgresql://{APPLICATION}@127.0.0.1:{listen}/{APPLICATION}"
+def haproxy(config, bind, action, listener=None):
+    """Runs one HAProxy process within the context. `bind` may name the socket `listener` as fd@NUMBER."""
+    ready = config.with_suffix(".ready")
+    ready.unlink(missing_ok=True)
+    # HAProxy binds its addresses in their order.
+    config.write_text(HAPROXY.format(bind=f"{bind}\n    bind {ready}", action=action))
+    with running(["/usr/sbin/haproxy", "-db", "-q", "-f", config], ready.exists, pass_fds=[listener.fileno()] if listener else []):
+        yield
 
 
 @contextlib.contextmanager
-def haproxy_hops(instance, directory):
-    """Runs two HAProxy processes in the instance's network, and yields the URL of the first, which terminates TLS."""
-    identity = directory / "haproxy.pem"
-    command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=haproxy"]
-    subprocess.run([*command, "-keyout", identity, "-out", identity], check=True, capture_output=True)
-    program = f"{instance.environment['HOST']}:{instance.environment['PORT']}"
-
-    with two_haproxies(instance, instance, program, directory, "http", f"ssl crt {identity}") as address:
-        yield f"https://{address}/"
-
-
-@contextlib.contextmanager
-def two_haproxies(source, target, program, directory, mode, bind_options=""):
-    """Yields an address in the network of the instance `source`, which leads to the address `program` in the network of `target`.
-
-    The two processes are connected by a Unix domain socket, as the platform's proxies on one host are. `mode` is "http" or "tcp".
-    """
-    between = directory / f"haproxy-{mode}.socket"
-
-    def haproxy(name, bind, server):
-        config = directory / f"haproxy-{mode}-{name}.cfg"
-        config.write_text(HAPROXY.format(bind=bind, action=f"mode {mode}\n    server next {server}"))
-        return ["/usr/sbin/haproxy", "-db", "-q", "-f", config]
-
-    with contextlib.ExitStack() as stack:
-        with inside(target):
-            stack.enter_context(running(haproxy("second", between, program), between.exists))
-        with inside(source):
-            port = free_port()
-            stack.enter_context(running(haproxy("first", f"127.0.0.1:{port} {bind_options}", between), lambda: is_listening(port)))
-        yield f"127.0.0.1:{port}"
-
-
-@contextlib.contextmanager
-def running(command, is_ready, stdout=None):
+def running(command, is_ready, **options):
     """Runs a server within the context."""
-    with subprocess.Popen(command, stdout=stdout) as process:
+    with subprocess.Popen(command, **options) as process:
         try:
             wait_until(f"{command[0]} listens", is_ready)
             yield

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import subprocess
 import time
 
 # The longest wait for a system to start or to become healthy again, on two busy cores.
@@ -31,6 +32,14 @@ def processes_in(directory: pathlib.Path) -> list[int]:
             if str(directory) in os.readlink(process / "cwd") + (process / "cmdline").read_text(errors="replace"):
                 found.append(int(process.name))
     return found
+
+
+def self_signed(directory: pathlib.Path) -> pathlib.Path:
+    """Writes a new key and its certificate into one file, which is a peer's identity and also its CA. Returns the file."""
+    identity = directory / "identity.pem"
+    command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=peer"]
+    subprocess.run([*command, "-keyout", identity, "-out", identity], check=True, capture_output=True)
+    return identity
 
 
 def signal_all(pids: list[int], number: int) -> None:

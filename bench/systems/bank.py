@@ -4,7 +4,6 @@ import collections
 import contextlib
 import json
 import os
-import re
 import shutil
 import subprocess
 import time
@@ -13,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from ..comparison import accounts_in
 from ..cpu import CpuTimer
 from . import bulk_accounts, wait_until
-from .dujiang import EXAMPLE_UNITS, PATIENCE, Dujiang
+from .dujiang import LAUNCHERS, PATIENCE, Dujiang
 
 # The load generator's workloads, with the number of connections at which each reaches its peak.
 SINGLE = ("transfers", 510)
@@ -28,10 +27,6 @@ TEMPLATE_ACCOUNTS = 10_000
 BACKGROUND_POLL_S = 1
 # The fewest accounts per second at which the background work that follows the seed may proceed.
 SETTLING_RATE_MIN = 2_000
-# The settings that the peer copies from a unit's primary.
-SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
-            "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
-            "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
 
 UNDELIVERED_MESSAGES = "SELECT count(*) FROM outbox.pending"
 NEWEST_ENTRY = "SELECT coalesce(newest_entry(), 0)"
@@ -62,10 +57,9 @@ class Bank(Dujiang):
 
     def _start(self):
         super()._start()
-        units = self.units()
-        self._homes = {name: view["unit"]["status"]["home"] for name, view in units.items()}
+        self._homes = self.homes()
         started_at = time.monotonic()
-        slots = {name: _slot_range(view) for name, view in units.items()}
+        slots = {name: _slot_range(view) for name, view in self.units().items()}
         if self._accounts <= SEEDED_MAX:
             self._seed(self._accounts, slots)
         else:
@@ -87,7 +81,7 @@ class Bank(Dujiang):
             command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts)]
             command += ["--secret", directory / "keyring.json", "--units", directory / "units.json"]
             command += ["--identity", directory / "identity" / "application-bank.pem"]
-            return subprocess.check_output(self._launchers.get(home, []) + command, text=True, env=os.environ | {"RUST_LOG": "error"})
+            return subprocess.check_output(LAUNCHERS.get(home, []) + command, text=True, env=os.environ | {"RUST_LOG": "error"})
 
         with ThreadPoolExecutor() as pool:
             numbers = "".join(pool.map(seed, set(self._homes.values()))).splitlines(keepends=True)
@@ -136,16 +130,10 @@ class Bank(Dujiang):
                            "PGPASSWORD": password, "PGSSLCERT": identity, "PGSSLKEY": identity,
                            "PGOPTIONS": "-c search_path=public -c statement_timeout=0 -c lock_timeout=0 -c jit=off"}
             command = ["psql", "-XAtq", "--set=ON_ERROR_STOP=1", *(f"--set={name}={value}" for name, value in variables.items())]
-            return subprocess.check_output(self._launchers.get(self._homes[unit], []) + command, input=sql, env=environment, text=True)
+            return subprocess.check_output(LAUNCHERS.get(self._homes[unit], []) + command, input=sql, env=environment, text=True)
 
         with ThreadPoolExecutor() as pool:
             return sum(map(int, "".join(pool.map(query, units or self._homes)).split()))
-
-    def settings(self):
-        """The PostgreSQL settings of a unit that affect its speed."""
-        text = (self._unit_directory("unit-1") / "conf/postgresql.conf").read_text()
-        found = dict(re.findall(r"^(\w+) = '(.*)'$", text, re.MULTILINE))
-        return {name: found[name] for name in SETTINGS}
 
     def database_bytes(self):
         """The size of all primaries together."""

@@ -1,5 +1,6 @@
 """Starts and controls the platform of examples/two-regions.yaml, with a temporary directory and private loopback networks."""
 
+import contextlib
 import functools
 import json
 import os
@@ -27,12 +28,18 @@ NET = "127.92"
 LAB = "DUJIANG_LAB_LAUNCHERS"
 LAB_NET = "10.77"
 DATA_CENTERS = ("chengdu-1", "chengdu-2", "guiyang-1")
+# The command that enters the network of each data center. Empty outside the lab.
+LAUNCHERS = dict(zip(DATA_CENTERS, json.loads(os.environ.get(LAB, "[]"))))
 EXAMPLE_UNITS = 3
 FIRST_PORT = 5401
 # The arguments with which a command waits for an operation on a large unit, or on many units.
 PATIENCE = ("--timeout", "2h")
 # The time that each unit adds to the wait for a healthy platform.
 READY_S_PER_UNIT = 20
+# The settings that a peer copies from a unit's primary.
+SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
+            "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
+            "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
 
 
 class Dujiang:
@@ -43,8 +50,7 @@ class Dujiang:
     """
 
     def __init__(self, environment=None, units=EXAMPLE_UNITS, version=None, timing="fast", parent=None, net=NET):
-        self._launchers = dict(zip(DATA_CENTERS, json.loads(os.environ.get(LAB, "[]"))))
-        self._net = LAB_NET if self._launchers else net
+        self._net = LAB_NET if LAUNCHERS else net
         self._timing = timing
         self._unit_count = units
         self._version = version
@@ -55,6 +61,8 @@ class Dujiang:
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-", dir=parent))
         self.directory.chmod(0o755)
         self.data = self.directory / "data"
+        # The home of each unit at the last `stop`. None while the platform runs.
+        self._stopped_homes = None
 
     def __enter__(self):
         try:
@@ -73,8 +81,8 @@ class Dujiang:
         example = without_cut_off(EXAMPLE.read_text()).replace("timing: patient", f"timing: {self._timing}")
         if self._unit_count != EXAMPLE_UNITS or self._version:
             example = with_units(example, self._unit_count, self._version)
-        if self._launchers:
-            settings = f"  allow_non_loopback: true\n  launchers: {json.dumps(self._launchers)}\n"
+        if LAUNCHERS:
+            settings = f"  allow_non_loopback: true\n  launchers: {json.dumps(LAUNCHERS)}\n"
             example = example.replace("127.0.21.", "127.0.13.").replace("  time_zone:", settings + "  time_zone:", 1)
         return example
 
@@ -93,6 +101,30 @@ class Dujiang:
         print(f"the platform is healthy after {time.monotonic() - started_at:.0f} s", flush=True)
         self._finish_first_backups()
 
+    @contextlib.contextmanager
+    def running(self):
+        """The context of a turn. Frozen processes would lose their leases, so the platform is shut down between its turns."""
+        self.resume()
+        yield
+        self.stop()
+
+    def stop(self):
+        self._stopped_homes = self.homes()
+        self.run("down")
+
+    def resume(self):
+        """Starts the platform if it is stopped, and waits until every unit is healthy at its last home."""
+        if self._stopped_homes is None:
+            return
+
+        self.run("up", "--filename", self.directory / "manifest.yaml", "--detach")
+        self.wait_healthy()
+        for unit, home in self._stopped_homes.items() - self.homes().items():
+            self.wait_until_accepted("move", unit, "--to", home)
+            self.run("move", unit, "--to", home)
+            self.wait_healthy()
+        self._stopped_homes = None
+
     def run(self, *args, check=True, stdin=None, passed_on=()):
         """Runs `dujiang` and returns its stdout. `passed_on` are the arguments after `--`."""
         command = [self.program, *args, "--data", self.data, *(["--", *passed_on] if passed_on else [])]
@@ -110,9 +142,18 @@ class Dujiang:
         """Units by name, from `dujiang status`."""
         return json.loads(self.run("status", "-o", "json"))["units"]
 
+    def homes(self):
+        """The data center where each unit is at home."""
+        return {name: view["unit"]["status"]["home"] for name, view in self.units().items()}
+
     def home(self, unit):
-        """Data center where a unit is at home."""
-        return self.units()[unit]["unit"]["status"]["home"]
+        return self.homes()[unit]
+
+    def settings(self, unit="unit-1"):
+        """The PostgreSQL settings of a unit that affect its speed."""
+        text = (self.data / "dc" / self.home(unit) / "units" / unit / "conf/postgresql.conf").read_text()
+        found = dict(re.findall(r"^(\w+) = '(.*)'$", text, re.MULTILINE))
+        return {name: found[name] for name in SETTINGS}
 
     def wait_healthy(self):
         """Waits until every unit serves, and is fully replicated."""

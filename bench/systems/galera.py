@@ -6,11 +6,13 @@ import re
 import shutil
 import subprocess
 
-from . import wait_until
+from . import self_signed, wait_until
 
 NETWORK = "127.93.0."
 PASSWORD = "bench"
 CLIENTS = 16
+# With --mysql-ssl, sysbench reads these files from its working directory.
+SYSBENCH_TLS_FILES = ("client-key.pem", "client-cert.pem", "cacert.pem")
 
 
 def member_options(data):
@@ -22,36 +24,51 @@ def member_options(data):
     raise RuntimeError("no member of MariaDB runs")
 
 
-@contextlib.contextmanager
-def plain_cluster(directory, options, database):
-    """Runs the cluster with a member's `options`, without the lease of the writer. Yields the variables of a binding."""
-    homes = [directory / str(number) for number in (1, 2, 3)]
-    for home in homes:
-        home.mkdir(parents=True)
-        (home / "my.cnf").write_text(_adapt(options, home))
+class PlainCluster:
+    """A cluster with a member's `options`, with TLS, and without the lease of the writer. `variables` are those of a binding."""
 
-    # The other servers start from a copy of the first server's data, so that they need no state transfer.
-    first = homes[0]
-    install = ["mariadb-install-db", f"--defaults-file={first}/my.cnf", "--wsrep-on=OFF", "--skip-innodb-force-primary-key"]
-    subprocess.run([*install, "--enforce-storage-engine="], check=True, capture_output=True)
-    with _server(first, "--wsrep-new-cluster"):
-        _sql(first, f"CREATE DATABASE {database}; GRANT ALL ON {database}.* TO bench IDENTIFIED BY '{PASSWORD}'")
-    for home in homes[1:]:
-        shutil.copytree(first / "data", home / "data")
+    def __init__(self, directory, options, database):
+        self.directory = directory
+        self.variables = {"MYSQL_HOST": f"{NETWORK}1", "MYSQL_USER": "bench", "MYSQL_PASSWORD": PASSWORD, "MYSQL_DATABASE": database,
+                          "TLS_DIRECTORY": directory}
+        directory.mkdir()
+        identity = self_signed(directory)
+        for name in SYSBENCH_TLS_FILES:
+            (directory / name).symlink_to(identity)
 
-    with _server(first, "--wsrep-new-cluster"), _server(homes[1]), _server(homes[2]):
-        assert _sql(first, "SHOW STATUS LIKE 'wsrep_cluster_size'").split()[-1] == "3"
-        yield {"MYSQL_HOST": f"{NETWORK}1", "MYSQL_USER": "bench", "MYSQL_PASSWORD": PASSWORD, "MYSQL_DATABASE": database}
+        self._homes = [directory / str(number) for number in (1, 2, 3)]
+        for home in self._homes:
+            home.mkdir()
+            (home / "my.cnf").write_text(_adapt(options, home, identity))
+
+        # The other servers start from a copy of the first server's data, so that they need no state transfer.
+        first, *others = self._homes
+        install = ["mariadb-install-db", f"--defaults-file={first}/my.cnf", "--wsrep-on=OFF", "--skip-innodb-force-primary-key"]
+        subprocess.run([*install, "--enforce-storage-engine="], check=True, capture_output=True)
+        with _server(first, "--wsrep-new-cluster"):
+            _sql(first, f"CREATE DATABASE {database}; GRANT ALL ON {database}.* TO bench IDENTIFIED BY '{PASSWORD}' REQUIRE SSL")
+        for home in others:
+            shutil.copytree(first / "data", home / "data")
+
+    @contextlib.contextmanager
+    def running(self):
+        """The context of a turn. The first server stops last, and may therefore found the cluster again."""
+        first, second, third = self._homes
+        with _server(first, "--wsrep-new-cluster"), _server(second), _server(third):
+            assert _sql(first, "SHOW STATUS LIKE 'wsrep_cluster_size'").split()[-1] == "3"
+            yield
 
 
-def _adapt(options, home):
+def _adapt(options, home, identity):
     own_address = re.search(r"^bind_address=(.*)", options, re.M)[1]
     member_network = own_address.rpartition(".")[0] + "."
 
     options = re.sub(r"^(read_only|init_connect|user|password)=.*", "", options, flags=re.M)
     options = re.sub(r"=/(tmp|volume)\b", f"={home}", options)
     options = re.sub(r"^(?!wsrep_cluster_address)(.*)", lambda line: line[1].replace(own_address, NETWORK + home.name), options, flags=re.M)
-    return options.replace(member_network, NETWORK).replace("[mariadbd]", "[mariadbd]\nuser=root")
+    tls = [f"ssl_{name}={identity}" for name in ("key", "cert", "ca")]
+    options = options.replace('wsrep_provider_options="', 'wsrep_provider_options="socket.ssl=yes;' + "".join(f"socket.{option};" for option in tls))
+    return options.replace(member_network, NETWORK).replace("[mariadbd]", "\n".join(["[mariadbd]", "user=root", *tls]))
 
 
 @contextlib.contextmanager
@@ -78,8 +95,11 @@ def sysbench(variables, rows, *arguments):
     names = {"host": "HOST", "user": "USER", "password": "PASSWORD", "db": "DATABASE"}
     connection = [f"--mysql-{option}={variables[f'MYSQL_{name}']}" for option, name in names.items()]
     command = ["sysbench", "oltp_read_write", *connection, f"--table-size={rows}", "--rand-type=uniform", *arguments]
+    tls_directory = variables.get("TLS_DIRECTORY")
+    if tls_directory:
+        command.insert(2, "--mysql-ssl=on")
 
-    done = subprocess.run(command, capture_output=True, text=True)
+    done = subprocess.run(command, cwd=tls_directory, capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"sysbench ended with {done.returncode}: {done.stderr}{done.stdout}")
     return done.stdout

@@ -1,13 +1,15 @@
 """A cluster of three plain Kafka brokers with the settings of services/kafka, and the load of a producer."""
 
 import contextlib
+import json
 import os
 import re
+import shutil
 import subprocess
 import time
 
 from .. import ROOT
-from . import wait_until
+from . import self_signed, wait_until
 
 CLASS = ROOT / "services" / "kafka"
 ADDRESSES = [f"127.93.0.{number}" for number in (1, 2, 3)]
@@ -18,33 +20,47 @@ PARTITIONS = 6
 MESSAGE_BYTES = 1024
 # The most messages that wait for their acknowledgment.
 IN_FLIGHT_MAX = 4096
+# Members run without the optimizing compiler, but only that compiler uses the CPU's instructions for AES. The peer gets it for its ciphers.
+COMPILER_DIRECTIVES = [{"match": "com/sun/crypto/provider/*.*", "c2": {"Exclude": False}}, {"match": "*.*", "c2": {"Exclude": True}}]
 
 
-@contextlib.contextmanager
-def plain_cluster(directory, memory_mib):
-    """Runs the newest version with the Java options of start.sh, and creates the topic. Yields the variables of a binding."""
-    version = max((path.stem for path in CLASS.glob("*.lock")), key=lambda name: [int(part) for part in name.split(".")])
-    java = ["java", f"-Xmx{(memory_mib - 256) // 2}m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-    java += ["-classpath", f"{CLASS}:/opt/dujiang/kafka/{version}/*"]
-    variables = {"KAFKA_BOOTSTRAP_SERVERS": f"{ADDRESSES[0]}:9092", "KAFKA_SASL_USERNAME": "bench", "KAFKA_SASL_PASSWORD": PASSWORD}
+class PlainCluster:
+    """The newest version with TLS, and with the heap and the collector of start.sh. `variables` are those of a binding."""
 
-    with contextlib.ExitStack() as stack:
-        for index in range(len(ADDRESSES)):
-            home = directory / str(index)
-            home.mkdir(parents=True)
-            settings = home / "server.properties"
-            settings.write_text(_settings(index, home))
-            subprocess.run([*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings], check=True, capture_output=True)
+    def __init__(self, directory, memory_mib):
+        self.directory = directory
+        directory.mkdir()
+        self._identity = self_signed(directory)
+        self.variables = {"KAFKA_BOOTSTRAP_SERVERS": f"{ADDRESSES[0]}:9092", "KAFKA_SASL_USERNAME": "bench", "KAFKA_SASL_PASSWORD": PASSWORD,
+                          "CA_FILE": str(self._identity)}
 
-            log = stack.enter_context(open(home / "log", "w"))
-            broker = stack.enter_context(subprocess.Popen([*java, "kafka.Kafka", settings], cwd=home, stdout=log, stderr=log))
-            stack.callback(broker.kill)
+        directives = directory / "directives.json"
+        directives.write_text(json.dumps(COMPILER_DIRECTIVES))
+        version = max((path.stem for path in CLASS.glob("*.lock")), key=lambda name: [int(part) for part in name.split(".")])
+        self._java = ["java", f"-Xmx{(memory_mib - 256) // 2}m", "-XX:+UseSerialGC", "-XX:+UnlockDiagnosticVMOptions"]
+        self._java += [f"-XX:CompilerDirectivesFile={directives}", "-classpath", f"{CLASS}:/opt/dujiang/kafka/{version}/*"]
 
-        _create_topic(variables)
-        yield variables
+    @contextlib.contextmanager
+    def running(self):
+        """The context of a turn. Each turn has a new cluster with an empty topic."""
+        with contextlib.ExitStack() as stack:
+            for index in range(len(ADDRESSES)):
+                home = self.directory / str(index)
+                home.mkdir()
+                stack.callback(shutil.rmtree, home)
+                settings = home / "server.properties"
+                settings.write_text(_settings(index, home, self._identity))
+                subprocess.run([*self._java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings], check=True, capture_output=True)
+
+                log = stack.enter_context(open(home / "log", "w"))
+                broker = stack.enter_context(subprocess.Popen([*self._java, "kafka.Kafka", settings], cwd=home, stdout=log, stderr=log))
+                stack.callback(broker.kill)
+
+            _create_topic(self.variables)
+            yield
 
 
-def _settings(index, home):
+def _settings(index, home, identity):
     listeners = "CLIENT://{0}:9092,CONTROLLER://{0}:9093,REPLICATION://{0}:9094".format(ADDRESSES[index])
     login = f'org.apache.kafka.common.security.plain.PlainLoginModule required username="bench" password="{PASSWORD}" user_bench="{PASSWORD}";'
     own = {
@@ -56,6 +72,12 @@ def _settings(index, home):
         "controller.quorum.auto.join.enable": "false",
         "min.insync.replicas": 2,
         "super.users": "User:bench",
+        "listener.security.protocol.map": "CLIENT:SASL_SSL,CONTROLLER:SASL_SSL,REPLICATION:SASL_SSL",
+        "ssl.keystore.type": "PEM",
+        "ssl.keystore.location": identity,
+        "ssl.truststore.type": "PEM",
+        "ssl.truststore.location": identity,
+        "ssl.endpoint.identification.algorithm": "",
     }
     own |= {f"listener.name.{name}.plain.sasl.jaas.config": login for name in ["client", "controller", "replication"]}
 
@@ -65,7 +87,7 @@ def _settings(index, home):
 
 
 def _client_settings(variables):
-    return {
+    settings = {
         "bootstrap.servers": variables["KAFKA_BOOTSTRAP_SERVERS"],
         "security.protocol": "SASL_PLAINTEXT",
         "sasl.mechanism": "PLAIN",
@@ -73,6 +95,9 @@ def _client_settings(variables):
         "sasl.password": variables["KAFKA_SASL_PASSWORD"],
         "log_level": 0,
     }
+    if "CA_FILE" in variables:
+        settings |= {"security.protocol": "SASL_SSL", "ssl.ca.location": variables["CA_FILE"], "ssl.endpoint.identification.algorithm": "none"}
+    return settings
 
 
 def _create_topic(variables):

@@ -13,7 +13,7 @@ import time
 import urllib.error
 import urllib.request
 
-from . import READY_S, postgres_bin, processes_in
+from . import READY_S, postgres_bin, processes_in, wait_until
 from .pgbench import TPCB, Pgbench
 from .probe import PostgresWriter
 
@@ -43,6 +43,7 @@ class Patroni:
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-patroni-"))
         self.directory.chmod(0o755)
         self._processes = {}
+        self._last_primary = None
 
     def __enter__(self):
         try:
@@ -61,7 +62,29 @@ class Patroni:
             etcd.wait()
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _start(self):
+    @contextlib.contextmanager
+    def running(self):
+        """The context of a turn. The primary stops last and starts first, so that no failover happens."""
+        if not self._processes:
+            self._start_etcd()
+            self.start_node(self._last_primary)
+            wait_until("the primary runs", self._has_primary)
+            for number in set(range(len(HOSTS))) - {self._last_primary}:
+                self.start_node(number)
+            self.wait_healthy()
+        yield
+
+        self._last_primary = self.primary_node()
+        for name in [*set(range(len(HOSTS))) - {self._last_primary}, self._last_primary, "etcd"]:
+            process = self._processes.pop(name)
+            process.terminate()
+            process.wait()
+
+    def _has_primary(self):
+        with contextlib.suppress(OSError, StopIteration):
+            return self.primary()
+
+    def _start_etcd(self):
         etcd_data = self.directory / "etcd"
         self._processes["etcd"] = subprocess.Popen(
             [
@@ -72,6 +95,9 @@ class Patroni:
             ],
             stdout=self._log("etcd"), stderr=subprocess.STDOUT,
         )
+
+    def _start(self):
+        self._start_etcd()
         for number in range(len(HOSTS)):
             home = self.directory / f"node-{number + 1}"
             home.mkdir()

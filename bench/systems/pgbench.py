@@ -22,7 +22,8 @@ SELECT_ONLY = pathlib.Path(__file__).with_name("select-only.pgbench")
 class Pgbench:
     """A client of the database at `target`, which is a libpq connection string or URL."""
 
-    def __init__(self, target, accounts):
+    def __init__(self, target, accounts, branches=BRANCHES):
+        self._branches = branches
         self._target = target
         self._accounts = accounts
 
@@ -32,12 +33,12 @@ class Pgbench:
     def initialize(self):
         _output([postgres_bin() / "pgbench", "--initialize", "--init-steps=dt", self._target])
         self.sql(f"""
-            INSERT INTO pgbench_branches (bid, bbalance) SELECT id, 0 FROM generate_series(1, {BRANCHES}) AS id;
+            INSERT INTO pgbench_branches (bid, bbalance) SELECT id, 0 FROM generate_series(1, {self._branches}) AS id;
             INSERT INTO pgbench_tellers (tid, bid, tbalance)
-                SELECT id, id % {BRANCHES} + 1, 0 FROM generate_series(1, {BRANCHES * TELLERS_PER_BRANCH}) AS id""")
+                SELECT id, id % {self._branches} + 1, 0 FROM generate_series(1, {self._branches * TELLERS_PER_BRANCH}) AS id""")
 
         # As in pgbench's own load, frozen rows spare the vacuum from writing every page again.
-        rows = f"BEGIN {{ for (id = 1; id <= {self._accounts}; id++) print id, id % {BRANCHES} + 1, 0, filler }}"
+        rows = f"BEGIN {{ for (id = 1; id <= {self._accounts}; id++) print id, id % {self._branches} + 1, 0, filler }}"
         with subprocess.Popen(["awk", "-v", "OFS=\t", rows], stdout=subprocess.PIPE) as source:
             self.sql("TRUNCATE pgbench_accounts; COPY pgbench_accounts FROM STDIN (FREEZE)", source.stdout)
         if source.returncode != 0:
@@ -49,7 +50,7 @@ class Pgbench:
         return accounts_in(self._accounts, int(self.sql("SELECT pg_database_size(current_database())")))
 
     def command(self, script, clients, seconds, *options):
-        variables = {"accounts": self._accounts, "branches": BRANCHES, "tellers": BRANCHES * TELLERS_PER_BRANCH}
+        variables = {"accounts": self._accounts, "branches": self._branches, "tellers": self._branches * TELLERS_PER_BRANCH}
         return [
             *(postgres_bin() / "pgbench", f"--file={script}", "--protocol=prepared", "--no-vacuum", "--jobs=2"),
             *(f"--define={name}={value}" for name, value in variables.items()),

@@ -3,85 +3,110 @@
 import contextlib
 import pathlib
 import shutil
+import signal
 import subprocess
 import tempfile
 
-from . import memory, postgres_bin, wait_until
-from .pgbench import Pgbench
+from . import memory, postgres_bin, self_signed, wait_until
+from .dujiang import DATA_CENTERS, LAB_NET, LAUNCHERS
+from .pgbench import BRANCHES, Pgbench
 
 SYSTEM_USER = "postgres"
-HOST = "127.94.11.1"
 PORT = 5499
+SERVERS = ("primary", "standby1", "standby2")
+# In the lab, each server is in one data center. As in a unit, only the other region then confirms a commit.
+HOSTS = [f"{LAB_NET}.{octet}.1" for octet in (11, 12, 13)] if LAUNCHERS else ["127.94.11.1"] * 3
+SYNC_SET = SERVERS[2:] if LAUNCHERS else SERVERS[1:]
 
 
 class ReplicatedPostgres:
-    """Runs the servers, initialized for pgbench, for the duration of the context. `memory_mib` limits each server."""
+    """Servers that are initialized for pgbench, and removed when the context exits. `memory_mib` limits each server."""
 
-    def __init__(self, settings, accounts, memory_mib=None):
+    def __init__(self, settings, accounts, memory_mib=None, branches=BRANCHES):
         self._memory_mib = memory_mib
         self._cgroups = contextlib.ExitStack()
         self._bin = postgres_bin()
         self.data = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-ledger-"))
         self.data.chmod(0o755)
-        shutil.chown(self.data, SYSTEM_USER, SYSTEM_USER)
-        self._settings = settings
+        identity = self_signed(self.data)
+        for path in (self.data, identity):
+            shutil.chown(path, SYSTEM_USER, SYSTEM_USER)
+        self._settings = settings | {"ssl": "on", "ssl_cert_file": identity, "ssl_key_file": identity}
         self._servers = []
-        self._standbys = {f"standby{number}": PORT - number for number in (1, 2)}
-        self.pgbench = Pgbench(f"host={self.data} port={PORT} user=postgres dbname=postgres", accounts)
+        self.pgbench = Pgbench(f"host={self.data} port={PORT} user=postgres dbname=postgres", accounts, branches)
 
     def __enter__(self):
         try:
-            self._start()
+            self._create()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_):
-        for server in self._servers:
-            server.terminate()
-            server.wait()
+        self._stop()
         shutil.rmtree(self.data, ignore_errors=True)
+
+    @contextlib.contextmanager
+    def running(self):
+        """The context of a turn."""
+        if not self._servers:
+            for index in range(len(SERVERS)):
+                self._serve(index)
+            self._wait_for_standbys()
+        yield
+        self._stop()
+
+    def _stop(self):
+        # The primary is first, so that its standbys receive all WAL.
+        for server in self._servers:
+            server.send_signal(signal.SIGINT)
+            server.wait()
+        self._servers.clear()
         self._cgroups.close()
 
     def directories(self):
         """The data directories of the servers."""
-        return [self.data / name for name in ["primary", *self._standbys]]
+        return [self.data / name for name in SERVERS]
 
-    def _start(self):
-        primary = self.data / "primary"
+    def _create(self):
+        primary, *standbys = self.directories()
         self._run("initdb", "--pgdata", primary, "--data-checksums", "--wal-segsize=4", "--no-locale", "--encoding=UTF8",
                   "--username=postgres", "--auth=trust")
-        self._configure(primary, PORT)
-        self._serve(primary, PORT)
+        self._configure(0)
+        self._serve(0)
         # Before the standbys exist, because they have no replication slots and could lose the WAL of a large load.
         self.pgbench.initialize()
-        for name, port in self._standbys.items():
-            standby = self.data / name
+        for index, standby in enumerate(standbys, 1):
             self._run("pg_basebackup", "--pgdata", standby, "--checkpoint=fast", "--write-recovery-conf", *self._at(PORT))
-            self._configure(standby, port)
+            self._configure(index)
             with open(standby / "postgresql.auto.conf", "a") as conf:
-                conf.write(f"primary_conninfo = 'host={HOST} port={PORT} user=postgres application_name={name}'\n")
-            self._serve(standby, port)
-        self.pgbench.sql(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(self._standbys)})'")
+                conf.write(f"primary_conninfo = 'host={HOSTS[0]} port={PORT} user=postgres sslmode=require application_name={standby.name}'\n")
+            self._serve(index)
+        self.pgbench.sql(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(SYNC_SET)})'")
         self.pgbench.sql("SELECT pg_reload_conf()")
-        self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(self._standbys)}")
-        self._wait("SELECT 1 FROM pg_stat_replication HAVING max(pg_current_wal_lsn() - replay_lsn) < 1e6")
+        self._wait_for_standbys()
 
-    def _configure(self, data, port):
+    def _wait_for_standbys(self):
+        self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(SYNC_SET)}")
+        self._wait("SELECT 1 FROM pg_stat_replication HAVING count(replay_lsn) = 2 AND max(pg_current_wal_lsn() - replay_lsn) < 1e6")
+
+    def _configure(self, index):
+        data = self.data / SERVERS[index]
         lines = [f"{name} = '{value}'" for name, value in self._settings.items()]
-        lines += [f"port = {port}", f"listen_addresses = '{HOST}'", f"unix_socket_directories = '{self.data}'"]
+        lines += [f"port = {PORT - index}", f"listen_addresses = '{HOSTS[index]}'", f"unix_socket_directories = '{self.data}'"]
         with open(data / "postgresql.conf", "a") as conf:
             conf.write("\n".join(lines) + "\n")
         with open(data / "pg_hba.conf", "a") as hba:
-            hba.write("host all,replication postgres 127.0.0.0/8 trust\n")
+            hba.writelines(f"host all,replication postgres {network} trust\n" for network in ("127.0.0.0/8", f"{LAB_NET}.0.0/16"))
 
-    def _serve(self, data, port):
-        log = open(data.with_suffix(".log"), "ab")
+    def _serve(self, index):
+        data = self.data / SERVERS[index]
         limited = self._cgroups.enter_context(memory.cgroup(self._memory_mib)) if self._memory_mib else []
-        command = [*limited, "setpriv", "--reuid", SYSTEM_USER, "--regid", SYSTEM_USER, "--clear-groups", self._bin / "postgres", "-D", data]
-        self._servers.append(subprocess.Popen(command, cwd="/", stdout=log, stderr=subprocess.STDOUT))
-        is_ready = [f"{self._bin}/pg_isready", "-q", *self._at(port)]
+        command = [*LAUNCHERS.get(DATA_CENTERS[index], []), *limited, "setpriv", "--reuid", SYSTEM_USER, "--regid", SYSTEM_USER, "--clear-groups"]
+        with open(data.with_suffix(".log"), "ab") as log:
+            self._servers.append(subprocess.Popen([*command, self._bin / "postgres", "-D", data], cwd="/", stdout=log, stderr=subprocess.STDOUT))
+        is_ready = [f"{self._bin}/pg_isready", "-q", *self._at(PORT - index)]
         wait_until(f"{data.name} starts", lambda: subprocess.run(is_ready, check=False).returncode == 0)
 
     def _at(self, port):

@@ -16,7 +16,7 @@ from verify.catalog import Catalog
 
 
 def series(values):
-    return Series("side", "10 accounts in 1 MB", [Sample(value, 1, {"primary": 1}, written_bytes={"Storage": value, "WAL": 3 * value}) for value in values])
+    return Series("side", "10 accounts in 1 MB", [Sample(value, 1, {"gateway": 1}, written_bytes={"Storage": value, "WAL": 3 * value}) for value in values])
 
 
 def compare(ours, peer, target=at_least(1)):
@@ -104,15 +104,43 @@ class Statistics(unittest.TestCase):
 
 
 class Harness(unittest.TestCase):
-    def test_warm_up_is_discarded(self):
+    def test_one_side_runs_at_a_time_and_each_turn_discards_a_warm_up(self):
         clock = itertools.count(1)
-        side = harness.Side("side", "no data", lambda: Sample(next(clock), 1, {}))
-        size = harness.Size(accounts=0, seconds=0)
-        benchmark = harness.Benchmark("turns", lambda _size: contextlib.nullcontext((side, side)), at_least(1), size)
+        events = []
 
+        def side(name):
+            @contextlib.contextmanager
+            def running():
+                events.append(f"start {name}")
+                yield
+                events.append(f"stop {name}")
+
+            def sample():
+                events.append(name)
+                return Sample(next(clock), 1, {})
+
+            return harness.Side(name, "no data", sample, running)
+
+        size = harness.Size(accounts=0, seconds=0)
+        benchmark = harness.Benchmark("turns", lambda _size: contextlib.nullcontext((side("A"), side("B"))), at_least(1), size)
         with contextlib.redirect_stderr(io.StringIO()):
             comparison = harness.measure(benchmark, size, rounds=2)
-        self.assertEqual(comparison.ratios(), [3 / 4, 6 / 5])
+
+        self.assertEqual(", ".join(events), "start A, A, A, stop A, start B, B, B, B, stop B, start A, A, A, stop A")
+        self.assertEqual(comparison.ratios(), [2 / 4, 7 / 5])
+        self.assertEqual([sample.value for sample in comparison.ours.warm_ups], [6])
+
+    def test_bytes_include_the_warm_ups_after_a_restart(self):
+        ours = Series("ours", "no data", series([100]).samples, warm_ups=series([300]).samples)
+        self.assertEqual(ours.bytes_per_operation()["Storage"], 200)
+
+    def test_proxies_are_judged_without_the_client_and_the_program(self):
+        def side(**cpu_s):
+            return Series("side", "no data", [Sample(1, 6_000, cpu_s)] * 5)
+
+        ours, peer = side(gateway=0.75, sidecar=0.25, client=5), side(haproxy=3, responder=1)
+        result = Comparison(ours, peer, at_least(1), proxy_target=at_least(2)).measurements()
+        self.assertEqual([result[f"proxy_{name}"] for name in ("ours", "peer", "ratio", "verdict")], ["6,000", "2,000", "3.00", MET])
 
     def test_bytes_are_judged_over_all_rounds(self):
         comparison = Comparison(series([400, 600]), series([1, 1]), at_least(1), {"Storage": 500, "WAL": 1_499})
@@ -137,7 +165,7 @@ class Publication(unittest.TestCase):
         for page, part, measurement, _ in measurements.marks(ROOT):
             if part.startswith("bench/"):
                 benchmark = BENCHMARKS[part.removeprefix("bench/")]
-                names = Comparison(series([1]), series([1]), benchmark.target, benchmark.bytes_max).measurements()
+                names = Comparison(series([1]), series([1]), benchmark.target, benchmark.bytes_max, benchmark.proxy_target).measurements()
                 self.assertIn(measurement, names, page)
 
     def test_each_row_has_one_part_and_shows_its_target(self):
