@@ -50,6 +50,11 @@ def positive(text):
 def main(arguments):
     """Returns the exit status. A missed target is a valid result, and has the status 0."""
     options = parse(arguments)
+    return contain(lambda: run(options))
+
+
+def contain(measure):
+    """Calls `measure` in a PID namespace, and returns the exit status."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda received, _frame: sys.exit(128 + received))
 
@@ -59,7 +64,7 @@ def main(arguments):
         if not (PROGRAMS / "dujiang").exists():
             raise Unsupported(f"{PROGRAMS} has no program dujiang; run `make release`, or set DUJIANG_BUILT")
         # The lab has a PID namespace of its own.
-        return run(options) if CONTAINED in os.environ or LAB in os.environ else run_contained()
+        return measure() if CONTAINED in os.environ or LAB in os.environ else run_contained()
     except Unsupported as reason:
         print(reason, file=sys.stderr)
         return EXIT_NOT_RUN

@@ -115,7 +115,7 @@ def _operate(bank, rate):
     operations = {
         f"Move at {rate:.0f} transfers per second": move,
         f"Second move at {rate:.0f} transfers per second": move,
-        "End of day": lambda: measure(lambda: _close_day(bank, account)),
+        "End of day": lambda: measure(lambda: close_day(bank, account)),
         "Full backup": lambda: measure_command("db", "backup", UNIT, "--full"),
         "Restore into a copy": restore,
         "Split": split,
@@ -134,7 +134,7 @@ def _operate(bank, rate):
         raise RuntimeError(f"these operations failed: {', '.join(failed)}")
 
 
-def _close_day(bank, account):
+def close_day(bank, account, interval_s=1):
     path = f"/v1/accounts/{account}/business-day"
     day = bank.request("GET", path)["open"]
     bank.request("POST", f"{path}/cut-off", {"day": day})
@@ -154,4 +154,4 @@ def _close_day(bank, account):
             _progress(bank, f"the end of day is at the step {step}")
         return state.get("closed") == day
 
-    wait_until("the business day is closed", is_closed, END_OF_DAY_S_MAX, interval_s=1)
+    wait_until("the business day is closed", is_closed, END_OF_DAY_S_MAX, interval_s)

@@ -64,7 +64,7 @@ class Bank(Dujiang):
             self._seed(self._accounts, slots)
         else:
             self._seed(TEMPLATE_ACCOUNTS, slots)
-            self._add_in_bulk(self._accounts - self._count_accounts(self._homes), slots)
+            self._add_in_bulk(self._accounts - self.count_accounts(self._homes), slots)
         print(f"seeded {self._accounts:,} accounts in {time.monotonic() - started_at:.0f} s", flush=True)
 
         # Finishes the background work that the seed has left.
@@ -103,7 +103,7 @@ class Bank(Dujiang):
         with ThreadPoolExecutor() as pool:
             list(pool.map(add, range(len(slots)), slots))
 
-    def _count_accounts(self, units):
+    def count_accounts(self, units):
         return sum(len(self._numbers(unit).read_text().splitlines()) for unit in units)
 
     def _numbers(self, unit):
@@ -135,9 +135,9 @@ class Bank(Dujiang):
         with ThreadPoolExecutor() as pool:
             return sum(map(int, "".join(pool.map(query, units or self._homes)).split()))
 
-    def database_bytes(self):
-        """The size of all primaries together."""
-        return self._query(DATABASE_BYTES)
+    def database_bytes(self, *units):
+        """The size of the units' primaries together. The default is all units."""
+        return self._query(DATABASE_BYTES, units)
 
     def set_memory(self, unit, memory_mib):
         """Changes the memory budget of a unit's replicas, and restarts them."""
@@ -173,7 +173,7 @@ class Bank(Dujiang):
     def describe_data(self, unit=None):
         """The seeded accounts and the size of the primaries, of one unit or of all."""
         units = [unit] if unit else list(self._homes)
-        return accounts_in(self._count_accounts(units), self._query(DATABASE_BYTES, units))
+        return accounts_in(self.count_accounts(units), self._query(DATABASE_BYTES, units))
 
     def _saturate(self, workload, seconds, *rate):
         kind, connections = workload
@@ -217,9 +217,9 @@ class Bank(Dujiang):
         return timer.sample(credits / (end - start), credits, failed_requests=failed, written_bytes=written)
 
     @contextlib.contextmanager
-    def background_load(self, rate):
-        """Sends `rate` single transfers per second within the context."""
-        with self._saturate(SINGLE, BACKGROUND_S_MAX, rate) as client:
+    def background_load(self, *rate):
+        """Sends `rate` single transfers per second within the context. Without a rate, sends as many as possible."""
+        with self._saturate(SINGLE, BACKGROUND_S_MAX, *rate) as client:
             try:
                 time.sleep(CONNECTING_S)
                 yield

@@ -68,11 +68,14 @@ class Dujiang:
         try:
             self._start()
         except BaseException:
-            self.__exit__()
+            self.remove()
             raise
         return self
 
     def __exit__(self, *_):
+        self.remove()
+
+    def remove(self):
         if self.data.exists():
             self.run("down", check=False)
         shutil.rmtree(self.directory, ignore_errors=True)
@@ -86,13 +89,16 @@ class Dujiang:
             example = example.replace("127.0.21.", "127.0.13.").replace("  time_zone:", settings + "  time_zone:", 1)
         return example
 
-    def _start(self):
+    def up(self, *arguments):
         manifest = self.directory / "manifest.yaml"
-        manifest.write_text(re.sub(r"\b127\.0\.", f"{self._net}.", self._manifest()))
+        if not manifest.exists():
+            manifest.write_text(re.sub(r"\b127\.0\.", f"{self._net}.", self._manifest()))
+        self.run("up", "--filename", manifest, "--detach", *arguments)
 
+    def _start(self):
         started_at = time.monotonic()
         try:
-            self.run("up", "--filename", manifest, "--detach")
+            self.up()
         except RuntimeError as failed:
             # Many units may take longer than the command waits. They go on starting.
             if self._unit_count <= EXAMPLE_UNITS or "not ready" not in str(failed):
@@ -117,7 +123,7 @@ class Dujiang:
         if self._stopped_homes is None:
             return
 
-        self.run("up", "--filename", self.directory / "manifest.yaml", "--detach")
+        self.up()
         self.wait_healthy()
         for unit, home in self._stopped_homes.items() - self.homes().items():
             self.wait_until_accepted("move", unit, "--to", home)
@@ -229,7 +235,7 @@ class Dujiang:
     def _authorization(self):
         command = [self.program, "app-token", "bank", "--data", self.data, "--subject", "probe", "--ttl", "24h",
                    "--claim", "principal_type=channel", "--claim", "member=0000",
-                   "--oauth-scope", "customers:write,accounts:open,accounts:read,cash:write,business-day:write,ledger:read"]
+                   "--oauth-scope", "customers:write,accounts:open,accounts:read,cash:write,payments:write,business-day:write,ledger:read"]
         return {"Authorization": f"Bearer {subprocess.check_output(command, text=True).strip()}"}
 
     def request(self, method, path, body=None):

@@ -1,18 +1,42 @@
-"""Limits the memory of a peer's server with a cgroup, as the platform does for a replica."""
+"""Measures the memory of a platform, and limits the memory of a peer's server with a cgroup, as the platform does for a replica."""
 
+import collections
 import contextlib
 import os
 import pathlib
+import re
 import subprocess
 import tempfile
 
 from .. import Unsupported
+from . import processes_in
 
 CGROUPS = pathlib.Path("/sys/fs/cgroup")
 IS_UNIFIED = (CGROUPS / "cgroup.controllers").exists()
 HIERARCHY = CGROUPS if IS_UNIFIED else CGROUPS / "memory"
 LIMIT_FILE = "memory.max" if IS_UNIFIED else "memory.limit_in_bytes"
 MIB = 1 << 20
+
+
+def used_mib(data):
+    """The memory of the processes of the platform in `data` and of their children, without the load generator.
+
+    This is the proportional set size, in which a shared page counts once. It omits the page cache.
+    """
+    children = collections.defaultdict(list)
+    for stat in pathlib.Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):  # The process has exited.
+            children[int(stat.read_text().rsplit(")", 1)[1].split()[1])].append(int(stat.parent.name))
+
+    pending = processes_in(data)
+    used_kib = {}
+    while pending:
+        pid = pending.pop()
+        with contextlib.suppress(OSError):
+            if pid not in used_kib and not pathlib.Path(f"/proc/{pid}/comm").read_text().startswith("dujiang-bank-to"):
+                pending += children[pid]
+                used_kib[pid] = sum(map(int, re.findall(r"^Pss: +(\d+)", pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(), re.M)))
+    return sum(used_kib.values()) / 1024
 
 
 def require_disk():

@@ -104,6 +104,8 @@ class ReplicatedPostgres:
         data = self.data / SERVERS[index]
         limited = self._cgroups.enter_context(memory.cgroup(self._memory_mib)) if self._memory_mib else []
         command = [*LAUNCHERS.get(DATA_CENTERS[index], []), *limited, "setpriv", "--reuid", SYSTEM_USER, "--regid", SYSTEM_USER, "--clear-groups"]
+        # libpq would look for a client certificate in root's home directory.
+        command.append("--reset-env")
         with open(data.with_suffix(".log"), "ab") as log:
             self._servers.append(subprocess.Popen([*command, self._bin / "postgres", "-D", data], cwd="/", stdout=log, stderr=subprocess.STDOUT))
         is_ready = [f"{self._bin}/pg_isready", "-q", *self._at(PORT - index)]
