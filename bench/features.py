@@ -264,8 +264,9 @@ ROWS: dict[str, tuple[Callable[[Subject], Result], str]] = {
     "end-of-day": (Subject.end_of_day, "accounts in a unit"),
     "memory-peak": (Subject.memory_peak, "accounts; in MiB"),
     "statement": (Subject.statement, "entries"),
-    "mainframe-load": (Subject.mainframe_load, "customers with accounts"),
     "split": (Subject.split, "MB"),
+    # The bank refuses a split while an import is open.
+    "mainframe-load": (Subject.mainframe_load, "customers with accounts"),
     "deploy": (lambda subject: subject.deployed, "files"),
     "import": (Subject.import_dump, "rows"),
     "log-search": (Subject.log_search, "lines"),
