@@ -4,7 +4,7 @@ use dujiang_bank::ConvertPostings;
 use jiff::civil::date;
 
 use crate::end_of_day::{await_closed, cut_off};
-use crate::support::{World, invariants};
+use crate::support::{World, become_maintenance, invariants};
 
 /// Selects the readers of an account's entries that disagree with the scan, at positions all over each chain.
 const DISAGREEMENTS: &str = "
@@ -142,10 +142,9 @@ async fn both_units_of_a_split_can_read_every_entry_that_they_keep() {
 
         let admin = world.units[0].postgres.admin().await;
         let slot = &accounts[0][..5];
+        become_maintenance(&admin).await;
         let prepare = format!(
-            "GRANT {0} TO dujiang_maintenance; SET SESSION AUTHORIZATION dujiang_maintenance; SET ROLE {0};
-            SELECT prepare_split(kept, '{{[0,16384)}}' - kept, {is_new}) FROM CAST('{{[{slot},{slot}]}}' AS int4multirange) AS kept",
-            dujiang_sdk::testing::DATABASE
+            "SELECT prepare_split(kept, '{{[0,16384)}}' - kept, {is_new}) FROM CAST('{{[{slot},{slot}]}}' AS int4multirange) AS kept"
         );
         admin.batch_execute(&prepare).await.unwrap();
         while admin

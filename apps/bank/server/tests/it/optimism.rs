@@ -55,12 +55,12 @@ async fn change_by_another_writer_decides_the_next_payment() {
         (
             "SELECT block_debits('PAYER', 'fraud', NULL)",
             1,
-            (422, "account.blocked"),
+            (409, "account.blocked"),
         ),
         (
             "UPDATE accounts SET state = 'closing' WHERE account = 'PAYEE'",
             1,
-            (422, "account.blocked"),
+            (409, "account.blocked"),
         ),
         (hold, 60, (422, "account.insufficient_funds")),
         (

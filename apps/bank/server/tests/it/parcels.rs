@@ -2,7 +2,7 @@
 
 use crate::support::gateway::Faults;
 use crate::support::restore::Replaced;
-use crate::support::{World, invariants, wait_for};
+use crate::support::{World, become_maintenance, invariants, wait_for};
 
 const ROWS: &str = "SELECT coalesce(kind, 'parcel') FROM outbox.messages ORDER BY position";
 
@@ -182,6 +182,7 @@ async fn split_leaves_a_parcelled_transfer_to_its_payers_unit() {
     let (world, payer, payee) = world().await;
     let postings = stalled_parcel(&world, &payer, &payee).await;
     let admin = world.units[0].postgres.admin().await;
+    become_maintenance(&admin).await;
     let own = format!("'{{[{0},{0}]}}'::int4multirange", &payer[..5]);
     let others = format!("'{{[0,8192)}}' - {own}");
 

@@ -348,3 +348,12 @@ pub(crate) fn amount(minor: i64) -> Value {
 pub(crate) fn fresh_key() -> String {
     uuid::Uuid::new_v4().to_string()
 }
+
+/// Makes a superuser's session act like the session in which the platform calls the bank's hooks.
+pub(crate) async fn become_maintenance(admin: &tokio_postgres::Client) {
+    let sql = format!(
+        "GRANT {0} TO dujiang_maintenance; SET SESSION AUTHORIZATION dujiang_maintenance; SET ROLE {0}",
+        dujiang_sdk::testing::DATABASE
+    );
+    admin.batch_execute(&sql).await.unwrap();
+}
