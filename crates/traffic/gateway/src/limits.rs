@@ -83,6 +83,11 @@ pub const POOL_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The longest time that a pooled upstream connection may have been idle, to be used for a request that cannot be
 /// resent. It is below any server's idle timeout, so that the server is not about to close the connection.
 pub const POOL_FRESH_MAX: Duration = Duration::from_secs(1);
+/// The number of reads that one thread sends to a program in close succession, before the thread borrows connections
+/// from the program's sidecar. The few reads of one web page do not repay a bypass.
+pub const READS_BEFORE_BYPASS: u32 = 16;
+/// How long a thread borrows no connection from a sidecar, after a bypass was refused or did not pay off.
+pub const BYPASS_PAUSE: Duration = Duration::from_secs(1);
 /// The size limit of a response's status line and headers.
 pub const RESPONSE_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The most header fields in a request, which is hyper's default limit.

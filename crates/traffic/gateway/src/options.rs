@@ -114,6 +114,8 @@ pub struct Limits {
     pub connect_max: Duration,
     /// How long the gateway waits for an upstream to start responding, on a route without its own timeout.
     pub first_byte_max: Duration,
+    /// How long after a program's last response a read may still skip the program's sidecar.
+    pub reply_validity: Duration,
 }
 
 impl Default for Limits {
@@ -134,6 +136,7 @@ impl Default for Limits {
             idle_max: limits::IDLE_MAX,
             connect_max: limits::CONNECT_MAX,
             first_byte_max: limits::FIRST_BYTE_MAX,
+            reply_validity: dujiang_ingress::bypass::REPLY_VALIDITY,
         }
     }
 }

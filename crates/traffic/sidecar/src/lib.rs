@@ -45,7 +45,7 @@ use dujiang_api::application::instances::{InstanceTemplate, search_path};
 use dujiang_api::application::paths::advice;
 use dujiang_api::application::process::ProcessType;
 use dujiang_api::bindings::POD_SETTINGS_DIR;
-use dujiang_pki::{Identity, TlsListener};
+use dujiang_pki::Identity;
 use dujiang_program::environment::Ports;
 use dujiang_program::machine::InstanceNumber;
 use dujiang_program::variables::Invocation;
@@ -61,7 +61,7 @@ use crate::bucket::mount::BucketMount;
 use crate::context::Context;
 pub use crate::database::serve_database_proxy;
 use crate::endpoints::Endpoints;
-use crate::ingress::{Upstream, VolumeSync};
+use crate::ingress::{Listeners, Upstream, VolumeSync};
 pub use crate::member::LocalVolume;
 use crate::member::{Member, MemberSetup, Scripts};
 use crate::program::launcher::{self, LaunchedProgram};
@@ -229,6 +229,7 @@ async fn supervise(
     if let Some(member) = member
         && let Some(program) = program.take()
     {
+        let listener = listener.without_bypasses();
         return member::serve(member, listener, program, grace, shutdown).await;
     }
 
@@ -440,19 +441,17 @@ async fn serve_without_requests(
 /// servers exit on that signal without waiting for their requests.
 async fn serve_requests(
     context: &Context,
-    listener: TlsListener,
+    listener: Listeners,
     upstream: Upstream,
     mut program: Option<Program>,
     grace: Duration,
     shutdown: Shutdown<'_>,
 ) -> io::Result<Option<ExitStatus>> {
     let is_run_by_kubelet = program.is_none();
-    let (stop, mut stopping) = watch::channel(false);
+    let (stop, stopping) = watch::channel(false);
     let serve = async {
         let outbox = database::relay_outbox(context, Some(&upstream), stopping.clone());
-        let requests = ingress::serve(listener, upstream.clone(), grace, async {
-            drop(stopping.wait_for(|stop| *stop).await);
-        });
+        let requests = ingress::serve(listener, upstream.clone(), grace, stopping);
         let stopped = async {
             tokio::select! {
                 () = shutdown => {}

@@ -49,8 +49,8 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn record_response(&self, status: u16) {
-        self.responses[usize::from(status / 100).clamp(1, 5) - 1].inc();
+    pub(crate) fn record_responses(&self, status: u16, count: u64) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1].inc_by(count);
     }
 
     #[expect(clippy::cast_precision_loss, reason = "the counters fit in 53 bits")]

@@ -275,7 +275,7 @@ impl Metrics {
 
     fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         type Field = fn(&ThreadCounts) -> &Counter;
-        let counters: [(&str, &str, Field); 10] = [
+        let counters: [(&str, &str, Field); 11] = [
             (
                 "client_connections_accepted",
                 "Client connections accepted.",
@@ -310,6 +310,11 @@ impl Metrics {
                 "upstream_connections_reused",
                 "Requests sent over a pooled connection.",
                 |totals| &totals.upstream_reused,
+            ),
+            (
+                "upstream_requests_past_sidecar",
+                "Reads sent straight to a program, over a connection that its sidecar has lent.",
+                |totals| &totals.upstream_borrowed,
             ),
             (
                 "access_log_suppressed",

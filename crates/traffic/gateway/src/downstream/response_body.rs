@@ -47,6 +47,7 @@ struct StreamedResponse {
 enum Remaining {
     Bytes(u64),
     Chunked(ChunkedDecoder),
+    UntilClose,
     Nothing,
 }
 
@@ -88,6 +89,7 @@ impl ResponseBody {
             Framing::None => Remaining::Bytes(0),
             Framing::Length(length) => Remaining::Bytes(length),
             Framing::Chunked => Remaining::Chunked(ChunkedDecoder::new()),
+            Framing::UntilClose => Remaining::UntilClose,
         };
         if let Remaining::Bytes(length) = remaining
             && let Ok(length) = usize::try_from(length)
@@ -137,7 +139,10 @@ impl StreamedResponse {
 
                     return Poll::Ready(Some(Ok(data)));
                 }
-                Remaining::Bytes(_) => {}
+                Remaining::UntilClose if !connection.buffer.is_empty() => {
+                    return Poll::Ready(Some(Ok(connection.buffer.split().freeze())));
+                }
+                Remaining::Bytes(_) | Remaining::UntilClose => {}
                 Remaining::Chunked(decoder) => match decoder.step(&mut connection.buffer) {
                     Ok(DecodeStep::Data(data)) => return Poll::Ready(Some(Ok(data))),
                     Ok(DecodeStep::End) => {
@@ -149,8 +154,11 @@ impl StreamedResponse {
                 },
             }
             match ready!(connection.poll_fill(cx)) {
+                Ok(0) if matches!(self.remaining, Remaining::UntilClose) => {
+                    self.remaining = Remaining::Nothing;
+                }
                 Ok(0) => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
-                Ok(_) => {}
+                Ok(_) => connection.record_progress(),
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
         }
@@ -224,7 +232,7 @@ impl Body for ResponseBody {
             Inner::Stream(stream) => match stream.remaining {
                 Remaining::Bytes(remaining) => SizeHint::with_exact(remaining),
                 Remaining::Nothing => SizeHint::with_exact(0),
-                Remaining::Chunked(_) => SizeHint::default(),
+                Remaining::Chunked(_) | Remaining::UntilClose => SizeHint::default(),
             },
         }
     }

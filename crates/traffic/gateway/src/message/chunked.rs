@@ -19,6 +19,7 @@ pub(crate) struct ChunkedDecoder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Size { value: u64, digits: u32 },
+    Padding { value: u64 },
     Extension { value: u64 },
     SizeLf { value: u64 },
     Data { remaining: u64 },
@@ -106,10 +107,18 @@ impl ChunkedDecoder {
                 }
             }
             (State::Size { digits: 0, .. }, _) => return Err(ChunkError("chunk size missing")),
-            (State::Size { value, .. } | State::Extension { value }, b'\r') => {
-                State::SizeLf { value }
+            // Some servers pad the size to a fixed width.
+            (State::Size { value, .. } | State::Padding { value }, b' ' | b'\t') => {
+                self.ignore()?;
+                State::Padding { value }
             }
-            (State::Size { value, .. }, b';') => State::Extension { value },
+            (
+                State::Size { value, .. } | State::Padding { value } | State::Extension { value },
+                b'\r',
+            ) => State::SizeLf { value },
+            (State::Size { value, .. } | State::Padding { value }, b';') => {
+                State::Extension { value }
+            }
             (State::Extension { value }, byte)
                 if byte == b'\t' || (b' '..=b'~').contains(&byte) =>
             {
@@ -174,7 +183,7 @@ mod tests {
 
     #[test]
     fn decodes_extensions_and_trailers() {
-        let text = b"5;name=\"v\"\r\nhello\r\n1\r\n!\r\n0\r\nX: y\r\nZ: \xe4\r\n\r\nNEXT";
+        let text = b"5;name=\"v\"\r\nhello\r\n1  \r\n!\r\n0\r\nX: y\r\nZ: \xe4\r\n\r\nNEXT";
         assert_eq!(decode(&[text]), Ok((b"hello!".to_vec(), true, 4)));
         assert_eq!(decode(&[b"0\r\n\r\n"]), Ok((vec![], true, 0)));
         assert_eq!(decode(&[b"5\r\nhel"]), Ok((b"hel".to_vec(), false, 0)));
@@ -185,7 +194,7 @@ mod tests {
         for bad in [
             &b"\r\n"[..],
             b" 5\r\nhello",
-            b"5 \r\nhello",
+            b"5 5\r\nhello",
             b"-1\r\n",
             b"+5\r\nhello\r\n",
             b"0x5\r\nhello",

@@ -18,20 +18,23 @@ pub(crate) struct ResponseHead {
     /// The upstream response's headers that are passed on to the client, without hop-by-hop headers. `content-length`
     /// is kept only for responses without a body.
     pub(crate) headers: HeaderMap,
+    /// The number of header fields that the upstream has sent.
+    pub(crate) fields: usize,
     pub(crate) framing: Framing,
     /// Whether the upstream lets its connection be reused after this response: true for HTTP/1.1 without `Connection:
     /// close`.
     pub(crate) keep_alive: bool,
 }
 
-/// How the end of an upstream response's body is found: there is no body, it has a `Content-Length`, or it is chunked.
-/// Close-delimited bodies are unsupported, because truncation would be undetectable.
+/// How the end of an upstream response's body is found: there is no body, it has a `Content-Length`, it is chunked, or
+/// it ends with the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
     None,
     /// The response body has this many bytes, as its `Content-Length` header says.
     Length(u64),
     Chunked,
+    UntilClose,
 }
 
 /// Why the gateway rejects an upstream's response head: it is malformed, too large, or ambiguous about the body's
@@ -53,7 +56,7 @@ pub(crate) fn take_head(
     method: &Method,
 ) -> Result<Option<ResponseHead>, ResponseError> {
     loop {
-        let Some(end) = input.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
+        let Some(end) = head_length(input) else {
             return if input.len() < RESPONSE_HEAD_BYTES_MAX {
                 Ok(None)
             } else {
@@ -65,7 +68,7 @@ pub(crate) fn take_head(
             return Err(ResponseError::TooLarge);
         }
 
-        let head = input.split_to(end + 4).freeze();
+        let head = input.split_to(end).freeze();
         let mut headers = [const { MaybeUninit::uninit() }; RELAYED_RESPONSE_FIELDS_MAX];
         let mut parsed = httparse::Response::new(&mut []);
         let parser = httparse::ParserConfig::default();
@@ -83,6 +86,16 @@ pub(crate) fn take_head(
             return sanitize(status, minor, method, &head, parsed.headers).map(Some);
         }
     }
+}
+
+/// The length of the head at the start of `input`, including its empty line. A line may end with a bare LF (RFC 9112,
+/// section 2.2).
+fn head_length(input: &[u8]) -> Option<usize> {
+    memchr::memchr_iter(b'\n', input).find_map(|at| match input[at + 1..] {
+        [b'\n', ..] => Some(at + 2),
+        [b'\r', b'\n', ..] => Some(at + 3),
+        _ => None,
+    })
 }
 
 fn sanitize(
@@ -138,14 +151,16 @@ fn sanitize(
         (false, true, None) => Framing::Chunked,
         (false, false, Some(0)) => Framing::None,
         (false, false, Some(length)) => Framing::Length(length),
-        (false, ..) => return Err(ResponseError::Framing),
+        (false, false, None) => Framing::UntilClose,
+        (false, true, Some(_)) => return Err(ResponseError::Framing),
     };
 
     Ok(ResponseHead {
         status,
         headers,
+        fields: raw.len(),
         framing,
-        keep_alive: framing_headers.keep_alive,
+        keep_alive: framing_headers.keep_alive && framing != Framing::UntilClose,
     })
 }
 
@@ -255,7 +270,6 @@ mod tests {
     fn rejects_ambiguous_length() {
         let start = "HTTP/1.1 200 OK\r\n";
         for bad in [
-            "",
             "content-length: 1\r\ncontent-length: 2\r\n",
             "content-length: +1\r\n",
             "content-length: 1,1\r\n",
@@ -286,6 +300,16 @@ mod tests {
         assert_eq!(
             framing(&format!("{start}Transfer-Encoding: Chunked\r\n\r\n")),
             Ok(Framing::Chunked)
+        );
+    }
+
+    #[test]
+    fn reads_the_heads_of_old_servers() {
+        let head = take("HTTP/1.1 200 OK\nx: y\n\nbody", &Method::GET);
+        let head = head.unwrap().unwrap();
+        assert_eq!(
+            (head.framing, head.keep_alive, head.fields),
+            (Framing::UntilClose, false, 1)
         );
     }
 

@@ -95,6 +95,11 @@ impl Route {
             })
     }
 
+    /// Whether the application's instances have a sidecar, which marks the errors of its program.
+    pub(super) fn has_sidecar(&self) -> bool {
+        self.profile().marks_program_errors
+    }
+
     /// Whether the request may be sent again after an attempt that may have been executed (RFC 9110, section 9.2.2). A
     /// client's idempotency key alone proves nothing, because most programs ignore it.
     pub(super) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {

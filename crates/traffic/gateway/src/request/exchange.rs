@@ -3,8 +3,11 @@
 use std::rc::Rc;
 use std::time::Instant;
 
+use dujiang_ingress::bypass::Bypass;
 use dujiang_routing::Target;
 use dujiang_routing::profile::Deadline;
+use dujiang_types::headers::{HEADER_PROGRAM_ERROR, PROGRAM_RESPONSE_FIELDS_MAX};
+use http::{HeaderValue, StatusCode};
 
 use super::context::{RequestContext, Route, seconds};
 use super::outgoing::UpstreamRequest;
@@ -28,23 +31,104 @@ pub(super) enum ForwardError {
     Payload(PayloadError),
 }
 
-/// Sends the request to `target` over a pooled connection, or over a new one if there is none or the pooled one was
-/// closed. Returns the response head, the connection from which to read the body, and whether the request was fully
-/// sent.
+/// The head of a response, the connection from which to read the body, and whether the request was fully sent.
+type Exchanged = (ResponseHead, Connection, bool);
+
+/// Sends the request to `target` on the shortest path that keeps the request's guarantees.
 pub(super) async fn exchange(
     context: &mut RequestContext<'_>,
     outgoing: &mut UpstreamRequest<'_>,
     route: &Route,
     target: &Rc<Upstream>,
-) -> Result<(ResponseHead, Connection, bool), ForwardError> {
+) -> Result<Exchanged, ForwardError> {
     context.stats.upstream = Some(target.address);
+    let may_skip_sidecar =
+        target.health.is_some() && route.has_sidecar() && outgoing.is_plain_read();
+    if may_skip_sidecar
+        && let Some(exchanged) = over_bypass(context, outgoing, route, target).await?
+    {
+        return Ok(exchanged);
+    }
+
+    let exchanged = over_own_connection(context, outgoing, route, target).await?;
+    if may_skip_sidecar && !is_sidecar_error(route, &exchanged.0) {
+        target.program.record_response(Instant::now());
+    }
+    Ok(exchanged)
+}
+
+/// Sends a read straight to the program of the instance `target`. Returns `None` if the read must pass the sidecar.
+///
+/// That is also the result if the program closes the connection, or responds in an unusual way. A read may be repeated,
+/// and only the sidecar then decides what the program's behavior means.
+async fn over_bypass(
+    context: &mut RequestContext<'_>,
+    outgoing: &mut UpstreamRequest<'_>,
+    route: &Route,
+    target: &Rc<Upstream>,
+) -> Result<Option<Exchanged>, ForwardError> {
+    let application = route
+        .application()
+        .map_or("", |application| application.id.as_str());
+    let unit = match route.target {
+        Target::Unit(unit) => Some(&route.view.compiled.units[unit]),
+        Target::Application(_) | Target::Backend(_) => None,
+    };
+    let permits =
+        |bypass: &Bypass| bypass.permits(application, unit.map(|unit| (&unit.unit, unit.epoch)));
+
+    let program = &target.program;
+    let connection = program.connection(target.address, &context.worker.limits, permits);
+    let Some(connection) = connection.await else {
+        return Ok(None);
+    };
+
+    context.worker.counts.upstream_borrowed.add(1);
+    match exchange_over(context, connection, outgoing, route, target).await {
+        Ok((mut head, mut connection, fully_sent))
+            if head.fields <= PROGRAM_RESPONSE_FIELDS_MAX =>
+        {
+            let now = Instant::now();
+            program.record_response(now);
+            if let Some(bypass) = &mut connection.bypass {
+                bypass.record_response(head.status.as_u16(), now);
+            }
+            // Some servers close each connection after one response.
+            if !head.keep_alive && !connection.reused {
+                program.pause();
+            }
+
+            if head.status >= StatusCode::BAD_REQUEST {
+                head.headers
+                    .insert(HEADER_PROGRAM_ERROR, HeaderValue::from_static("1"));
+            }
+            Ok(Some((head, connection, fully_sent)))
+        }
+        Err((failed, Cause::Abandoned)) => Err(failed),
+        Ok(_) | Err(_) => {
+            program.pause();
+            Ok(None)
+        }
+    }
+}
+
+/// Sends the request to `target` over a pooled connection, or over a new one if there is none or the pooled one was
+/// closed.
+async fn over_own_connection(
+    context: &mut RequestContext<'_>,
+    outgoing: &mut UpstreamRequest<'_>,
+    route: &Route,
+    target: &Rc<Upstream>,
+) -> Result<Exchanged, ForwardError> {
     let retryable = route.may_resend(outgoing.request);
     if let Some(idle) = target.take_idle(!retryable) {
         context.worker.counts.upstream_reused.add(1);
         match exchange_over(context, idle, outgoing, route, target).await {
             // A connection closed while idle does not count against the upstream's health.
             Err((ForwardError::Unsent, _)) => {}
-            Err((ForwardError::Sent(_), true)) if retryable && outgoing.payload.is_replayable() => {
+            Err((ForwardError::Sent(_), Cause::Closed))
+                if retryable && outgoing.payload.is_replayable() =>
+            {
                 outgoing.unknown |= !outgoing.request.is_read();
             }
             other => return other.map_err(|(failed, _)| failed),
@@ -62,15 +146,25 @@ pub(super) async fn exchange(
         .map_err(|(failed, _)| failed)
 }
 
-/// Sends the request over `connection`, and returns the response head, the connection, and whether the request was
-/// fully sent. The flag in the error is true if the connection was closed.
+/// What has ended an exchange that has failed.
+#[derive(Clone, Copy)]
+enum Cause {
+    /// The connection was closed.
+    Closed,
+    /// The request's body or the response is not valid.
+    Invalid,
+    /// The gateway has stopped waiting.
+    Abandoned,
+}
+
+/// Sends the request over `connection`, and waits for the head of the response.
 async fn exchange_over(
     context: &mut RequestContext<'_>,
     mut connection: Connection,
     outgoing: &mut UpstreamRequest<'_>,
     route: &Route,
     target: &Rc<Upstream>,
-) -> Result<(ResponseHead, Connection, bool), (ForwardError, bool)> {
+) -> Result<Exchanged, (ForwardError, Cause)> {
     context.stats.attempts += 1;
     outgoing.complete(
         route
@@ -96,7 +190,7 @@ async fn exchange_over(
         }
         let retryable = route.may_resend(outgoing.request);
         if let Some(failed) = watchdog.check(context, retryable, route, target, &exchange) {
-            break Err((failed, false));
+            break Err((failed, Cause::Abandoned));
         }
     };
 
@@ -104,9 +198,20 @@ async fn exchange_over(
     Ok((head, connection, fully_sent))
 }
 
-fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (ForwardError, bool) {
+/// Whether a 503 or 504 response comes from an instance's sidecar, because the application's program has not responded,
+/// and not from the program itself. Such a response counts against the instance's health.
+pub(super) fn is_sidecar_error(route: &Route, head: &ResponseHead) -> bool {
+    matches!(head.status.as_u16(), 503 | 504)
+        && route.has_sidecar()
+        && !head.headers.contains_key(HEADER_PROGRAM_ERROR)
+}
+
+fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (ForwardError, Cause) {
     tracing::debug!(upstream = %target.address, sent, error = %broken, "upstream request failed");
-    let closed = matches!(broken, ExchangeError::Closed | ExchangeError::Io(_));
+    let cause = match broken {
+        ExchangeError::Closed | ExchangeError::Io(_) => Cause::Closed,
+        ExchangeError::Response(_) | ExchangeError::Payload(_) => Cause::Invalid,
+    };
     let failed = match broken {
         ExchangeError::Payload(error) => ForwardError::Payload(*error),
         _ if sent == 0 => ForwardError::Unsent,
@@ -117,7 +222,7 @@ fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (Forw
         }
     };
 
-    (failed, closed)
+    (failed, cause)
 }
 
 /// Watches one attempt while the gateway waits for the upstream's response. It detects that the attempt has stalled, or

@@ -7,17 +7,14 @@ use std::time::{Duration, Instant};
 use dujiang_routing::affinity::AffinityKey;
 use dujiang_routing::boundary::is_internal_path;
 use dujiang_routing::{Destination, Target};
-use dujiang_types::headers::{
-    HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, RELAYED_RESPONSE_FIELDS_MAX,
-};
+use dujiang_types::headers::{HEADER_PROGRAM_BUSY, RELAYED_RESPONSE_FIELDS_MAX};
 use dujiang_types::{Code, Problem};
 
 use super::context::{RequestContext, Route};
-use super::exchange::{ForwardError, exchange};
+use super::exchange::{ForwardError, exchange, is_sidecar_error};
 use super::outcome::{AttemptResult, handle_response, is_refusal};
 use super::outgoing::UpstreamRequest;
 use crate::downstream::response_body::problem_response;
-use crate::message::response_head::ResponseHead;
 use crate::problem;
 use crate::telemetry::stats::{InFlight, Shard};
 use crate::upstream::Upstream;
@@ -350,14 +347,6 @@ async fn via_instances(
     AttemptResult::NotExecuted(problem::unavailable(
         "The application has no ready instance for this request.",
     ))
-}
-
-/// Whether a 503 or 504 response comes from an instance's sidecar, because the application's program has not responded,
-/// and not from the program itself. Such a response counts against the instance's health.
-fn is_sidecar_error(route: &Route, head: &ResponseHead) -> bool {
-    matches!(head.status.as_u16(), 503 | 504)
-        && route.profile().marks_program_errors
-        && !head.headers.contains_key(HEADER_PROGRAM_ERROR)
 }
 
 fn timed_out() -> AttemptResult {

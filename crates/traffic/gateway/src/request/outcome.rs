@@ -44,10 +44,11 @@ pub(super) async fn handle_response(
         headers,
         framing,
         keep_alive,
+        ..
     } = head;
     let is_switch = status == StatusCode::SWITCHING_PROTOCOLS;
-    let is_long_lived =
-        is_switch || framing == Framing::Chunked && has_media_type(&headers, "text/event-stream");
+    let is_endless = matches!(framing, Framing::Chunked | Framing::UntilClose);
+    let is_long_lived = is_switch || is_endless && has_media_type(&headers, "text/event-stream");
     context
         .client
         .stall_max

@@ -4,14 +4,17 @@ use std::io::Write as _;
 use std::net::IpAddr;
 
 use dujiang_routing::affinity::AFFINITY_NAME;
-use dujiang_routing::discovery::HEADER_INTERFACES;
+use dujiang_routing::discovery::{HEADER_INTERFACES, HEADER_PORT, HEADER_PROTOCOL};
 use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::profile::Forwarding;
 use dujiang_routing::{HeaderText, Target};
 use dujiang_types::headers::{HEADER_CALLER, HEADER_HOP, HEADER_SERVICE};
 use dujiang_types::scope::{name_of, sibling_id};
+use http::Method;
+use http::request::Parts;
 
 use super::context::{RequestContext, Route};
+use crate::limits::HEADERS_MAX;
 use crate::message::payload::Payload;
 use crate::message::sanitize::{FORWARDED_FOR, Origin, ValidRequest, line};
 
@@ -112,6 +115,21 @@ impl<'r> UpstreamRequest<'r> {
             upgrade,
             unknown: false,
         }
+    }
+
+    /// Whether a sidecar would pass the request unchanged to its program's main port, over a pooled connection. A write
+    /// needs the sidecar, which checks the program first, opens a new connection, and makes the volume durable.
+    pub(super) fn is_plain_read(&self) -> bool {
+        let Parts {
+            method, headers, ..
+        } = self.request.parts;
+
+        matches!(*method, Method::GET | Method::HEAD)
+            && matches!(self.payload, Payload::None)
+            && self.upgrade.is_none()
+            // The sidecar limits the number of fields, including the fields that gateways add.
+            && headers.len() <= HEADERS_MAX / 2
+            && !headers.keys().any(|name| matches!(name.as_str(), HEADER_PROTOCOL | HEADER_PORT))
     }
 
     /// Completes the serialized request for one attempt, replacing what an earlier attempt appended: the unit's

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod active_active;
+mod bypass;
 mod certificates;
 mod client_port;
 mod dmz;

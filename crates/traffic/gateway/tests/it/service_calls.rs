@@ -5,8 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::body::Body;
-use dujiang_api::application::instances::InstanceTemplate;
-use dujiang_api::application::process::ProcessType;
 use dujiang_api::application::route::RouteLimits;
 use dujiang_api::application::workload::Connector;
 use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
@@ -14,7 +12,6 @@ use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::table::{ApplicationRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_service::ports::free_port;
-use dujiang_sidecar::{Launch, Options};
 use dujiang_types::{AppId, Epoch, Revision};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -25,13 +22,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Barrier, oneshot};
+use tokio::sync::Barrier;
 use tokio::task::{LocalSet, spawn_local};
 
+use crate::support::sidecar::start_sidecar;
 use crate::support::{Fixture, TIMEOUT, authority, shop, sidecar_table, unit, wait_until};
-
-/// Publishes its bindings, and waits.
-const PROGRAM: &str = "printenv SERVICE_SHOP_URL SERVICE_SHOP_ADDRESS SERVICE_SHOP_AUTHORITY > new; mv new variables; exec sleep 600";
 
 /// A gRPC message of five bytes, with its prefix.
 const MESSAGE: &str = "\0\0\0\0\x05order";
@@ -53,49 +48,6 @@ fn table(version: u64, instance: SocketAddr) -> RoutingTable {
         table.applications.insert(AppId::new(name).unwrap(), route);
     }
     table
-}
-
-/// Starts a sidecar, and returns the port of its program.
-async fn start_sidecar(
-    fixture: &Fixture,
-    name: &str,
-    listen: Option<SocketAddr>,
-    root: &Path,
-) -> u16 {
-    let gateway = fixture.gateway().addresses();
-    let dir = root.join(name);
-    let bindings = dir.join("bindings.json");
-    let content = json!({"key": name, "passwords": {}, "jobs": [], "gateway": gateway.admin, "mesh": gateway.mesh});
-    std::fs::create_dir(&dir).unwrap();
-    std::fs::write(&bindings, content.to_string()).unwrap();
-
-    let options = Options {
-        listen,
-        identity: authority().identity(&format!("dc/a/application/{name}")),
-        bindings,
-        template: InstanceTemplate {
-            command: "/bin/sh".to_owned(),
-            args: vec!["-c".to_owned(), PROGRAM.to_owned()],
-            services: vec![AppId::new("shop").unwrap()],
-            ..InstanceTemplate::default()
-        },
-        process_type: ProcessType::Web,
-        member_volume: None,
-        singleton: None,
-        launch: Some(Launch {
-            workdir: dir.clone(),
-            settings: dir,
-            sandbox: None,
-        }),
-    };
-
-    let (started, port) = oneshot::channel();
-    spawn_local(dujiang_sidecar::run(
-        options,
-        Box::new(move |port| started.send(port).unwrap()),
-        Box::pin(std::future::pending()),
-    ));
-    port.await.unwrap()
 }
 
 /// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`. `/upload` meets it
@@ -172,7 +124,9 @@ impl Services {
     async fn start(dir: &Path) -> Self {
         let instance = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let fixture = Fixture::start(table(1, instance)).await;
-        let port = start_sidecar(&fixture, "shop", Some(instance), dir).await;
+        let port = start_sidecar(&fixture, "shop", Some(instance), dir)
+            .await
+            .program_port;
         let program = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             .await
             .unwrap();

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use dujiang_api::bindings::POD_LIVENESS_PORT;
+use dujiang_ingress::bypass::REPLY_VALIDITY;
 use dujiang_service::lock;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -27,9 +28,6 @@ const STALL_STEP: Duration = Duration::from_secs(5);
 const STEPS_PER_CHECK: u32 = 4;
 /// The shortest stall after which a program can count as hung. It is longer than a scheduled job may take.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(30);
-/// How long after the program's last reply the sidecar forwards a request without first checking that the program has a
-/// free worker.
-const REPLY_VALIDITY: Duration = Duration::from_millis(50);
 /// How long a request waits for any reply from the program. After that, the program counts as busy, and the request is
 /// left to other instances.
 const BUSY_AFTER: Duration = Duration::from_secs(1);

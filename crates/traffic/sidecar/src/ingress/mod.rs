@@ -1,6 +1,7 @@
 //! Terminates mutual TLS, and decides by the peer and the request whether the program, a probe or a scrape is meant.
 
 mod health;
+mod lending;
 mod probes;
 pub(crate) mod program_client;
 mod scrape;
@@ -16,6 +17,7 @@ use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use dujiang_ingress::bypass::Lender;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
 use dujiang_routing::discovery::{HEADER_INTERFACES, HEADER_PROTOCOL, PROTOCOL_LOOKUP, discloses};
@@ -24,6 +26,7 @@ use dujiang_service::lock;
 use dujiang_types::headers::{HEADER_PROGRAM_BUSY, HEADER_SERVICE};
 use dujiang_types::{Code, Problem};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub(crate) use self::probes::monitor;
@@ -47,7 +50,20 @@ pub(crate) const LIMITS: Limits = Limits {
     drain_timeout: Duration::ZERO,
 };
 
-pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<TlsListener> {
+/// The sockets at which an instance is reached.
+pub(crate) struct Listeners {
+    requests: TlsListener,
+    bypasses: Option<Lender>,
+}
+
+impl Listeners {
+    /// The listener for an instance that lends no connections.
+    pub(crate) fn without_bypasses(self) -> TlsListener {
+        self.requests
+    }
+}
+
+pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<Listeners> {
     let dc = context
         .identity
         .name()
@@ -62,12 +78,38 @@ pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<T
     .within(dc);
     let acceptor = Acceptor::new(&context.identity, callers).map_err(io::Error::other)?;
 
-    Ok(TlsListener::mutual(TcpListener::bind(address).await?, acceptor).with_uds())
+    let tcp = TcpListener::bind(address).await?;
+    let bypasses = Lender::bind(tcp.local_addr()?).inspect_err(|error| {
+        tracing::warn!(%error, "cannot lend connections; all requests pass the sidecar");
+    });
+
+    Ok(Listeners {
+        requests: TlsListener::mutual(tcp, acceptor).with_uds(),
+        bypasses: bypasses.ok(),
+    })
 }
 
 /// Serves the sidecar's ingress: passes the requests of gateways and of other sidecars to the program, and answers
-/// readiness probes and metric scrapes. After `shutdown`, waits up to `drain_timeout` for the requests in flight.
+/// readiness probes and metric scrapes. After `stopping`, waits up to `drain_timeout` for the requests in flight.
 pub(crate) async fn serve(
+    Listeners { requests, bypasses }: Listeners,
+    upstream: Upstream,
+    drain_timeout: Duration,
+    stopping: watch::Receiver<bool>,
+) {
+    let bypasses = async {
+        if let Some(lender) = bypasses {
+            lending::serve(lender, upstream.clone(), drain_timeout, stopping.clone()).await;
+        }
+    };
+    let shutdown = lending::stopped(stopping.clone());
+    tokio::join!(
+        serve_requests(requests, upstream.clone(), drain_timeout, shutdown),
+        bypasses
+    );
+}
+
+async fn serve_requests(
     listener: TlsListener,
     upstream: Upstream,
     drain_timeout: Duration,
@@ -163,7 +205,7 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
     upstream
         .0
         .metrics
-        .record_response(response.status().as_u16());
+        .record_responses(response.status().as_u16(), 1);
 
     response
 }
@@ -206,7 +248,7 @@ async fn call(upstream: &Upstream, request: Request) -> Option<Response> {
     upstream
         .0
         .metrics
-        .record_response(response.status().as_u16());
+        .record_responses(response.status().as_u16(), 1);
     Some(response)
 }
 

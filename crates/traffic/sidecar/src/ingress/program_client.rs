@@ -2,11 +2,11 @@
 
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, Response, header};
+use dujiang_ingress::bypass::IDLE_TIMEOUT;
 use dujiang_service::lock;
 use dujiang_service::sandbox::Network;
 use dujiang_types::headers::PROGRAM_RESPONSE_FIELDS_MAX;
@@ -17,10 +17,6 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
 use crate::ingress::health::Unready;
-
-/// How long an idle connection to the program is kept. The time is short because an idle connection can occupy one of
-/// the program's workers.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) enum SendError {
     /// The sidecar could not connect to the program, so nothing was sent, and the request was not executed.
@@ -106,6 +102,11 @@ impl ProgramClient {
             self.release(sender);
         }
         Ok(response)
+    }
+
+    /// Closes the pooled connections, each after its current response.
+    pub(crate) fn close_idle(&self) {
+        lock(&self.pool).connections.clear();
     }
 
     fn add_host(&self, request: &mut Request) {

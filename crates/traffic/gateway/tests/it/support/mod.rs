@@ -2,6 +2,7 @@
 
 pub(crate) mod control;
 pub(crate) mod instance;
+pub(crate) mod sidecar;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
