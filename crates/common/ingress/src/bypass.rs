@@ -290,7 +290,7 @@ mod tests {
             let record = |report| {
                 reports
                     .borrow_mut()
-                    .push(serde_json::to_string(&report).unwrap())
+                    .push(serde_json::to_string(&report).unwrap());
             };
             borrower
                 .lend(socket, &terms, std::future::pending(), record)

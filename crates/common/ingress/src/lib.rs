@@ -3,3 +3,4 @@
 //! The protocols are optional. If one side does not know a protocol, the gateway sends ordinary HTTP/1.1 to the instance.
 
 pub mod bypass;
+pub mod multiplex;

@@ -88,6 +88,8 @@ pub const POOL_FRESH_MAX: Duration = Duration::from_secs(1);
 pub const READS_BEFORE_BYPASS: u32 = 16;
 /// How long a thread borrows no connection from a sidecar, after a bypass was refused or did not pay off.
 pub const BYPASS_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest time between two attempts of a thread to open a multiplexed connection to an instance.
+pub const MULTIPLEX_RETRY: Duration = Duration::from_secs(1);
 /// The size limit of a response's status line and headers.
 pub const RESPONSE_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The most header fields in a request, which is hyper's default limit.

@@ -11,12 +11,13 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use dujiang_pki::{Acceptor, AllowedPeers, Identity, Peer, Role, TlsListener};
+use dujiang_ingress::multiplex::{self, Upgrader};
+use dujiang_pki::{Acceptor, AllowedPeers, Identity, Peer, Role, SpiffeId, TlsListener};
 use dujiang_service::http::{Limits, Server as HttpServer};
 use dujiang_service::metrics::MEDIA_TYPE;
 use dujiang_service::sandbox::broker;
-use dujiang_types::Code;
 use dujiang_types::headers::{ENV_SUPERVISED, HEADER_STABLE};
+use dujiang_types::{Code, HostId};
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderMap, Method, StatusCode};
@@ -66,6 +67,7 @@ pub struct Server<A> {
     app: Arc<A>,
     listener: TlsListener,
     address: SocketAddr,
+    host: Option<HostId>,
     state: LayerState,
     http: reqwest::Client,
 }
@@ -104,6 +106,7 @@ impl<A: Application> Server<A> {
             app: Arc::new(app),
             listener,
             address,
+            host: identity.name().host().cloned(),
             state,
             http,
         })
@@ -133,10 +136,21 @@ impl<A: Application> Server<A> {
                 "the telemetry collector may only access /metrics",
             )
         });
+        let (multiplexed, upgrader) = multiplex::Server::new();
+        let calls = requests.clone();
         let select_router = move |extensions: &mut Extensions| {
-            let role = extensions.get::<Peer>().map(|peer| peer.name.role());
+            let peer = extensions.get::<Peer>().map(|peer| &peer.name);
+            let role = peer.map(SpiffeId::role);
+            // The HTTP server closes the connections of a revoked host, but no longer sees an upgraded connection.
+            let is_local_gateway = peer.is_none_or(|peer| {
+                peer.role() == Role::Gateway && peer.host() == self.host.as_ref()
+            });
+
             // Clearing the extensions saves copying them into every request.
             extensions.clear();
+            if is_local_gateway {
+                extensions.insert(upgrader.clone());
+            }
             if role == Some(Role::Telemetry) {
                 metrics.clone()
             } else {
@@ -147,7 +161,8 @@ impl<A: Application> Server<A> {
         let shutdown = async {
             shutdown.await;
             stopping.store(true, Ordering::Release);
-        };
+        }
+        .shared();
 
         // Dropping this future aborts the background tasks.
         let mut background = JoinSet::new();
@@ -157,9 +172,11 @@ impl<A: Application> Server<A> {
             self.http,
             is_stable.subscribe(),
         ));
-        HttpServer::per_connection(select_router, LIMITS)
-            .serve(self.listener, shutdown)
-            .await;
+        tokio::join!(
+            HttpServer::per_connection(select_router, LIMITS)
+                .serve(self.listener, shutdown.clone()),
+            multiplexed.serve(calls, LIMITS.drain_timeout, shutdown),
+        );
     }
 }
 
@@ -236,7 +253,10 @@ fn router<A: Application>(
         )
         .route(
             "/readyz",
-            get(move |headers: HeaderMap| async move { ready(&stopping, &is_stable, &headers) }),
+            get(move |mut request: Request| async move {
+                upgrade(&mut request)
+                    .unwrap_or_else(|| ready(&stopping, &is_stable, request.headers()))
+            }),
         )
         .merge(metrics_router(&state.metrics))
         .merge(instance_routes)
@@ -263,6 +283,14 @@ fn router<A: Application>(
 fn metrics_router(metrics: &Arc<Metrics>) -> Router {
     let metrics = Arc::clone(metrics);
     Router::new().route("/metrics", get(move || async move { scrape(&metrics) }))
+}
+
+/// Switches a connection of the host's gateway to frames, if the request asks for that.
+fn upgrade(request: &mut Request) -> Option<Response> {
+    request
+        .extensions_mut()
+        .remove::<Upgrader>()?
+        .accept(request)
 }
 
 fn ready(stopping: &AtomicBool, is_stable: &watch::Sender<bool>, headers: &HeaderMap) -> Response {

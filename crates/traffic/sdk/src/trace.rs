@@ -82,8 +82,10 @@ pub struct NotSampled;
 impl FromStr for Trace {
     type Err = NotSampled;
     fn from_str(text: &str) -> Result<Self, NotSampled> {
-        let parts: Vec<&str> = text.split('-').collect();
-        let ["00", id, span, flags] = parts[..] else {
+        let mut parts = text.split('-');
+        let [Some("00"), Some(id), Some(span), Some(flags), None] =
+            std::array::from_fn(|_| parts.next())
+        else {
             return Err(NotSampled);
         };
         if (id.len(), span.len(), flags.len()) != (32, 16, 2) {

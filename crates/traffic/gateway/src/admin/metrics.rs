@@ -24,6 +24,72 @@ use crate::telemetry::stats::{Counts, Histogram, Shard, ThreadCounts};
 use crate::throttle::policies::Policies;
 use crate::upstream::health::HealthRegistry;
 
+type Field = fn(&ThreadCounts) -> &Counter;
+
+/// The name, the help text and the field of each counter that is summed over the threads.
+const THREAD_COUNTERS: [(&str, &str, Field); 12] = [
+    (
+        "client_connections_accepted",
+        "Client connections accepted.",
+        |totals| &totals.connections_total,
+    ),
+    (
+        "client_connections_expired",
+        "Client connections closed by a timeout.",
+        |totals| &totals.expired,
+    ),
+    (
+        "malformed_requests",
+        "Connections closed because of invalid HTTP.",
+        |totals| &totals.malformed,
+    ),
+    (
+        "client_tls_handshakes_failed",
+        "Failed TLS handshakes on the client port.",
+        |totals| &totals.handshakes_failed,
+    ),
+    (
+        "client_proxy_headers_invalid",
+        "Connections of load balancers without a valid PROXY protocol header.",
+        |totals| &totals.proxy_headers_invalid,
+    ),
+    (
+        "upstream_connections_opened",
+        "Connections to instances and gateways.",
+        |totals| &totals.upstream_opened,
+    ),
+    (
+        "upstream_connections_reused",
+        "Requests sent over a pooled connection.",
+        |totals| &totals.upstream_reused,
+    ),
+    (
+        "upstream_requests_past_sidecar",
+        "Reads sent straight to a program, over a connection that its sidecar has lent.",
+        |totals| &totals.upstream_borrowed,
+    ),
+    (
+        "upstream_requests_multiplexed",
+        "Requests sent to an instance over a connection that many requests share.",
+        |totals| &totals.upstream_multiplexed,
+    ),
+    (
+        "access_log_suppressed",
+        "Routine access log entries suppressed by the rate limit.",
+        |totals| &totals.log_suppressed,
+    ),
+    (
+        "access_log_dropped",
+        "Access log entries dropped by a full queue.",
+        |totals| &totals.log_dropped,
+    ),
+    (
+        "response_journal_dropped",
+        "Journal entries dropped by a full queue.",
+        |totals| &totals.journal_dropped,
+    ),
+];
+
 pub(crate) struct Metrics {
     pub(crate) counts: Arc<Counts>,
     pub(crate) edges: Arc<Edges>,
@@ -274,65 +340,6 @@ impl Metrics {
     }
 
     fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        type Field = fn(&ThreadCounts) -> &Counter;
-        let counters: [(&str, &str, Field); 11] = [
-            (
-                "client_connections_accepted",
-                "Client connections accepted.",
-                |totals| &totals.connections_total,
-            ),
-            (
-                "client_connections_expired",
-                "Client connections closed by a timeout.",
-                |totals| &totals.expired,
-            ),
-            (
-                "malformed_requests",
-                "Connections closed because of invalid HTTP.",
-                |totals| &totals.malformed,
-            ),
-            (
-                "client_tls_handshakes_failed",
-                "Failed TLS handshakes on the client port.",
-                |totals| &totals.handshakes_failed,
-            ),
-            (
-                "client_proxy_headers_invalid",
-                "Connections of load balancers without a valid PROXY protocol header.",
-                |totals| &totals.proxy_headers_invalid,
-            ),
-            (
-                "upstream_connections_opened",
-                "Connections to instances and gateways.",
-                |totals| &totals.upstream_opened,
-            ),
-            (
-                "upstream_connections_reused",
-                "Requests sent over a pooled connection.",
-                |totals| &totals.upstream_reused,
-            ),
-            (
-                "upstream_requests_past_sidecar",
-                "Reads sent straight to a program, over a connection that its sidecar has lent.",
-                |totals| &totals.upstream_borrowed,
-            ),
-            (
-                "access_log_suppressed",
-                "Routine access log entries suppressed by the rate limit.",
-                |totals| &totals.log_suppressed,
-            ),
-            (
-                "access_log_dropped",
-                "Access log entries dropped by a full queue.",
-                |totals| &totals.log_dropped,
-            ),
-            (
-                "response_journal_dropped",
-                "Journal entries dropped by a full queue.",
-                |totals| &totals.journal_dropped,
-            ),
-        ];
-
         let total = |field: Field| {
             self.counts
                 .threads
@@ -340,7 +347,7 @@ impl Metrics {
                 .map(|thread| field(thread).get())
                 .sum::<u64>()
         };
-        for (name, help, field) in counters {
+        for (name, help, field) in THREAD_COUNTERS {
             let counter = ConstCounter::new(total(field));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }

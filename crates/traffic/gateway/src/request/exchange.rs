@@ -50,7 +50,9 @@ pub(super) async fn exchange(
         return Ok(exchanged);
     }
 
-    let exchanged = over_own_connection(context, outgoing, route, target).await?;
+    let may_share =
+        target.health.is_some() && !route.has_sidecar() && outgoing.may_share_connection();
+    let exchanged = over_connection(context, outgoing, route, target, may_share).await?;
     if may_skip_sidecar && !is_sidecar_error(route, &exchanged.0) {
         target.program.record_response(Instant::now());
     }
@@ -112,18 +114,28 @@ async fn over_bypass(
     }
 }
 
-/// Sends the request to `target` over a pooled connection, or over a new one if there is none or the pooled one was
-/// closed.
-async fn over_own_connection(
+/// Sends the request to `target` over a multiplexed or a pooled connection, or over a new one if there is none or the
+/// old one was closed.
+async fn over_connection(
     context: &mut RequestContext<'_>,
     outgoing: &mut UpstreamRequest<'_>,
     route: &Route,
     target: &Rc<Upstream>,
+    may_share: bool,
 ) -> Result<Exchanged, ForwardError> {
+    let worker = context.worker;
     let retryable = route.may_resend(outgoing.request);
-    if let Some(idle) = target.take_idle(!retryable) {
-        context.worker.counts.upstream_reused.add(1);
-        match exchange_over(context, idle, outgoing, route, target).await {
+    let open = if may_share && let Some(call) = target.call(retryable, worker.limits.connect_max) {
+        worker.counts.upstream_multiplexed.add(1);
+        Some(call)
+    } else {
+        target
+            .take_idle(!retryable)
+            .inspect(|_| worker.counts.upstream_reused.add(1))
+    };
+
+    if let Some(open) = open {
+        match exchange_over(context, open, outgoing, route, target).await {
             // A connection closed while idle does not count against the upstream's health.
             Err((ForwardError::Unsent, _)) => {}
             Err((ForwardError::Sent(_), Cause::Closed))
@@ -186,7 +198,7 @@ async fn exchange_over(
 
     let result = loop {
         if let Ok(result) = tokio::time::timeout(TICK, exchange.run()).await {
-            break result.map_err(|error| classify_error(&error, exchange.sent, target));
+            break result.map_err(|error| classify_error(&error, exchange.is_sent(), target));
         }
         let retryable = route.may_resend(outgoing.request);
         if let Some(failed) = watchdog.check(context, retryable, route, target, &exchange) {
@@ -206,15 +218,19 @@ pub(super) fn is_sidecar_error(route: &Route, head: &ResponseHead) -> bool {
         && !head.headers.contains_key(HEADER_PROGRAM_ERROR)
 }
 
-fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (ForwardError, Cause) {
-    tracing::debug!(upstream = %target.address, sent, error = %broken, "upstream request failed");
+fn classify_error(
+    broken: &ExchangeError,
+    is_sent: bool,
+    target: &Upstream,
+) -> (ForwardError, Cause) {
+    tracing::debug!(upstream = %target.address, is_sent, error = %broken, "upstream request failed");
     let cause = match broken {
         ExchangeError::Closed | ExchangeError::Io(_) => Cause::Closed,
         ExchangeError::Response(_) | ExchangeError::Payload(_) => Cause::Invalid,
     };
     let failed = match broken {
         ExchangeError::Payload(error) => ForwardError::Payload(*error),
-        _ if sent == 0 => ForwardError::Unsent,
+        _ if !is_sent => ForwardError::Unsent,
         ExchangeError::Response(ResponseError::TooLarge) => ForwardError::ResponseTooLarge,
         ExchangeError::Response(_) => ForwardError::Sent("The upstream response is invalid."),
         ExchangeError::Closed | ExchangeError::Io(_) => {
@@ -254,10 +270,10 @@ impl Watchdog {
         }
 
         let failed = |reason| {
-            if exchange.sent == 0 {
-                ForwardError::Unsent
-            } else {
+            if exchange.is_sent() {
                 ForwardError::Sent(reason)
+            } else {
+                ForwardError::Unsent
             }
         };
         let timeout = route.limits.timeout_s.map(seconds);
@@ -267,7 +283,7 @@ impl Watchdog {
             || route.profile().retry.deadline == Deadline::FromArrival
                 && context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
         {
-            let is_final = timeout.is_some() && exchange.sent > 0;
+            let is_final = timeout.is_some() && exchange.is_sent();
             return Some(if is_final {
                 ForwardError::TimedOut
             } else {

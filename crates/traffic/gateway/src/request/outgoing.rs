@@ -8,7 +8,7 @@ use dujiang_routing::discovery::{HEADER_INTERFACES, HEADER_PORT, HEADER_PROTOCOL
 use dujiang_routing::policy::HEADER_STRICT_PATH;
 use dujiang_routing::profile::Forwarding;
 use dujiang_routing::{HeaderText, Target};
-use dujiang_types::headers::{HEADER_CALLER, HEADER_HOP, HEADER_SERVICE};
+use dujiang_types::headers::{HEADER_CALLER, HEADER_HOP, HEADER_SENDER, HEADER_SERVICE};
 use dujiang_types::scope::{name_of, sibling_id};
 use http::Method;
 use http::request::Parts;
@@ -130,6 +130,14 @@ impl<'r> UpstreamRequest<'r> {
             // The sidecar limits the number of fields, including the fields that gateways add.
             && headers.len() <= HEADERS_MAX / 2
             && !headers.keys().any(|name| matches!(name.as_str(), HEADER_PROTOCOL | HEADER_PORT))
+    }
+
+    /// Whether the request fits into one frame of a multiplexed connection. An outbox message keeps its own connection,
+    /// because no byte of the message may be written after a routing table has revoked the message.
+    pub(super) fn may_share_connection(&self) -> bool {
+        matches!(self.payload, Payload::None | Payload::Buffered { .. })
+            && self.upgrade.is_none()
+            && !self.request.parts.headers.contains_key(HEADER_SENDER)
     }
 
     /// Completes the serialized request for one attempt, replacing what an earlier attempt appended: the unit's

@@ -191,6 +191,7 @@ pub(crate) struct ThreadCounts {
     pub(crate) upstream_opened: Counter,
     pub(crate) upstream_reused: Counter,
     pub(crate) upstream_borrowed: Counter,
+    pub(crate) upstream_multiplexed: Counter,
     pub(crate) log_suppressed: Counter,
     pub(crate) log_dropped: Counter,
     pub(crate) journal_dropped: Counter,

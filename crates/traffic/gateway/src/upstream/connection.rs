@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use dujiang_ingress::bypass::Bypass;
+use dujiang_ingress::multiplex::Call;
 use http::Method;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -18,9 +19,10 @@ use crate::limits::{READ_BYTES, READ_BYTES_MIN};
 use crate::message::payload::{Payload, PayloadError};
 use crate::message::response_head::{Framing, ResponseError, ResponseHead, take_head};
 
-/// The stream of a connection to an upstream: a Unix domain socket to a local instance, TLS over TCP, or plain TCP to
-/// an external system or a program.
-pub(super) type Transport = Either<UnixStream, Either<Box<TlsStream<TcpStream>>, TcpStream>>;
+/// The stream of a connection to an upstream: a Unix domain socket to a local instance, one call on a multiplexed
+/// connection, TLS over TCP, or plain TCP to an external system or a program.
+pub(super) type Transport =
+    Either<Either<UnixStream, Call>, Either<Box<TlsStream<TcpStream>>, TcpStream>>;
 
 /// An open connection to an application instance, another gateway or an external system, with the bytes read from it
 /// but not yet processed.
@@ -51,17 +53,25 @@ impl Connection {
         }
     }
 
-    /// Whether a response may end with the connection. A program may do that, as behind nginx. From any other upstream,
-    /// such a response could have been truncated on its way.
+    /// Whether a response may end with the connection. A program may do that, as behind nginx, and a call ends cleanly
+    /// only after a complete response. From any other upstream, such a response could have been truncated on its way.
     fn may_end_response(&self) -> bool {
-        self.bypass.is_some()
+        self.bypass.is_some() || self.call().is_some()
+    }
+
+    pub(super) fn call(&self) -> Option<&Call> {
+        match &self.transport {
+            Either::Left(Either::Right(call)) => Some(call),
+            _ => None,
+        }
     }
 
     /// Whether an idle pooled connection can be reused: true if its socket has neither EOF nor data. Upstreams send
     /// nothing unsolicited, not even TLS session tickets, so a connection that yields a byte is discarded.
     pub(super) fn is_quiet(&self) -> bool {
         let read = match &self.transport {
-            Either::Left(stream) => stream.try_read(&mut [0]),
+            Either::Left(Either::Left(stream)) => stream.try_read(&mut [0]),
+            Either::Left(Either::Right(_)) => return false,
             Either::Right(Either::Left(stream)) => stream.get_ref().0.try_read(&mut [0]),
             Either::Right(Either::Right(stream)) => stream.try_read(&mut [0]),
         };
@@ -111,9 +121,8 @@ pub(crate) struct Exchange<'a> {
     /// The spooled or streamed request body that is still to be sent; `None` once it has ended, or if the body is
     /// already in `out`.
     stream: Option<&'a mut Payload>,
-    /// The number of the request's bytes that were written to the upstream connection. If it is not zero, the upstream
-    /// may have received the request.
-    pub(crate) sent: u64,
+    /// The number of the request's bytes that were written to the upstream connection.
+    sent: u64,
     /// The total number of bytes sent and received in this attempt. The attempt has stalled if the number stops
     /// growing.
     pub(crate) progress: u64,
@@ -154,6 +163,11 @@ impl<'a> Exchange<'a> {
             all_sent: false,
             send_error: None,
         }
+    }
+
+    /// Whether the upstream may have received the request, and may run it.
+    pub(crate) fn is_sent(&self) -> bool {
+        self.sent > 0 && self.connection.call().is_none_or(Call::may_have_run)
     }
 
     /// Sends the request and returns the response head, and whether the request was fully sent. Cancel-safe.

@@ -7,6 +7,7 @@ mod connection;
 pub(crate) mod direct;
 pub(crate) mod health;
 mod program;
+mod shared;
 
 use std::cell::RefCell;
 use std::io;
@@ -23,6 +24,7 @@ use self::connection::Transport;
 pub(crate) use self::connection::{Connection, Exchange, ExchangeError};
 use self::health::Health;
 use self::program::Program;
+use self::shared::SharedConnection;
 use crate::limits::{POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX};
 
 /// An instance, remote gateway or external system, with this thread's connection pool.
@@ -36,6 +38,7 @@ pub(crate) struct Upstream {
     /// The TLS connector for this upstream; `None` for an external system without TLS.
     connector: Option<Connector>,
     idle: RefCell<Vec<Idle>>,
+    shared: SharedConnection,
 }
 
 struct Idle {
@@ -55,6 +58,7 @@ impl Upstream {
             program: Rc::default(),
             connector,
             idle: RefCell::default(),
+            shared: SharedConnection::default(),
         }
     }
 
@@ -70,7 +74,7 @@ impl Upstream {
         if self.health.is_some()
             && let Ok(stream) = connect_uds(self.address).await
         {
-            return Ok(Either::Left(stream));
+            return Ok(Either::Left(Either::Left(stream)));
         }
 
         let stream = TcpStream::connect(self.address).await?;
@@ -81,6 +85,33 @@ impl Upstream {
             )),
             None => Either::Right(stream),
         }))
+    }
+
+    /// Opens a call on this thread's multiplexed connection to an instance on the SDK. With `None`, the request needs a
+    /// connection of its own.
+    pub(crate) fn call(
+        self: &Rc<Self>,
+        may_resend: bool,
+        connect_max: Duration,
+    ) -> Option<Connection> {
+        let now = Instant::now();
+        if self.shared.claim_opening(now) {
+            tokio::task::spawn_local(self.clone().multiplex(connect_max));
+        }
+        self.shared.call(may_resend, now)
+    }
+
+    async fn multiplex(self: Rc<Self>, connect_max: Duration) {
+        let address = self.address;
+        let run = async move {
+            let driver = self.shared.open(self.connect(connect_max).await?).await?;
+            // The connection must not keep the pool of a removed instance alive.
+            drop(self);
+            driver.await
+        };
+        if let Err(error) = run.await {
+            tracing::debug!(upstream = %address, %error, "cannot multiplex requests");
+        }
     }
 
     /// Takes an idle connection that appears to be open from the pool, discarding unusable ones; `None` if there is
@@ -99,7 +130,7 @@ impl Upstream {
     /// Returns a connection to the upstream's pool for reuse. Closes it instead if the pool is full, or if the
     /// connection has unread bytes and is thus out of sync.
     pub(crate) fn release(&self, mut connection: Connection) {
-        if !connection.buffer.is_empty() {
+        if !connection.buffer.is_empty() || connection.call().is_some() {
             return;
         }
 
@@ -118,6 +149,7 @@ impl Upstream {
     /// Closes the pooled connections to this upstream that have been idle for `POOL_IDLE_MAX`, and returns how many
     /// idle connections remain.
     pub(crate) fn expire_idle(&self, now: Instant) -> usize {
+        self.shared.expire_idle(now);
         let mut idle = self.idle.borrow_mut();
         idle.retain(|idle| now.saturating_duration_since(idle.since) < POOL_IDLE_MAX);
         idle.len()

@@ -75,6 +75,8 @@ struct Shop {
     fixture: Fixture,
     instance: SocketAddr,
     client: RawClient,
+    /// The number of requests that have skipped the sidecar.
+    bypassed: f64,
 }
 
 impl Shop {
@@ -90,6 +92,7 @@ impl Shop {
             client: RawClient::connect(fixture.clients()).await,
             fixture,
             instance,
+            bypassed: 0.0,
         };
 
         let sidecar = shop.start_instance(dir).await;
@@ -110,9 +113,9 @@ impl Shop {
 
     /// Returns the response, and whether the request has skipped the sidecar.
     async fn send(&mut self, request: &str) -> (RawResponse, bool) {
-        let before = self.fixture.metric(PAST_SIDECAR).await;
         let response = self.client.request(request).await;
-        (response, self.fixture.metric(PAST_SIDECAR).await > before)
+        let before = std::mem::replace(&mut self.bypassed, self.fixture.metric(PAST_SIDECAR).await);
+        (response, self.bypassed > before)
     }
 
     /// Repeats a read until it skips the sidecar. Returns that response, and the number of reads.

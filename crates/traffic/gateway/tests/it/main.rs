@@ -12,6 +12,7 @@ mod hostile_clients;
 mod http;
 mod load_balancer;
 mod mtls;
+mod multiplex;
 mod nginx;
 mod overload;
 mod policies;

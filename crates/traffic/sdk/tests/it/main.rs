@@ -7,6 +7,7 @@
 )]
 
 mod mtls;
+mod multiplex;
 mod outbox;
 mod server;
 mod shop;
