@@ -1,8 +1,8 @@
 //! A sidecar lends connections to its program to the host's gateway, so that frequent reads skip the sidecar.
 //!
 //! The program's network is private, so only the sidecar can connect to the program. The sidecar must still count the
-//! responses, notice a hung program, and let requests finish before it stops the program. Each bypass therefore has a
-//! *control connection*, on an abstract Unix socket that is named after the instance's address:
+//! responses, notice a hung program, and let requests finish before it stops the program. Each lent connection, or
+//! *bypass*, therefore has a *control connection*, on an abstract Unix socket named after the instance's address:
 //!
 //! 1. The gateway connects. Each side checks that the other side runs as the same user.
 //! 2. The sidecar connects to the program, and sends that socket with its [`Terms`]. To refuse, the sidecar closes.

@@ -73,12 +73,13 @@ async fn lend(
 
 /// The terms of a new bypass; `None` if every request must pass the sidecar.
 fn terms(context: &Context) -> io::Result<Option<Terms>> {
+    let has_volatile_cache = context.bindings()?.cache.is_some();
+    let routes = context.routes.borrow();
     // The volatile cache must know each request that still runs under an earlier epoch, even an abandoned request.
-    if context.bindings()?.cache.is_some() && !context.routes.borrow().is_empty() {
+    if has_volatile_cache && !routes.is_empty() {
         return Ok(None);
     }
 
-    let routes = context.routes.borrow();
     let epochs = routes
         .iter()
         .map(|(unit, route)| (unit.clone(), route.epoch));
