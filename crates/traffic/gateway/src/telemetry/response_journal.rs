@@ -82,11 +82,12 @@ impl Journal {
     }
 
     fn write_all(&mut self, entries: &Receiver<JournalEntry>) {
+        let mut lines = Vec::new();
         while let Ok(first) = entries.recv() {
             std::thread::sleep(JOURNAL_BATCH_DELAY);
-            let mut lines = line(&first);
-            for next in entries.try_iter().take(BATCH_MAX) {
-                lines.push_str(&line(&next));
+            lines.clear();
+            for entry in std::iter::once(first).chain(entries.try_iter().take(BATCH_MAX)) {
+                write_line(&mut lines, entry);
             }
 
             let result = self.append(&lines);
@@ -100,32 +101,32 @@ impl Journal {
         }
     }
 
-    fn append(&mut self, lines: &str) -> io::Result<()> {
+    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.bytes >= FILE_BYTES_MAX {
             fs::rename(&self.path, self.path.with_extension(ROTATED_EXTENSION))?;
             *self = Self::open(&self.path)?;
         }
-        self.file.write_all(lines.as_bytes())?;
+        self.file.write_all(lines)?;
         self.bytes += lines.len() as u64;
         Ok(())
     }
 }
 
-fn line(entry: &JournalEntry) -> String {
+fn write_line(lines: &mut Vec<u8>, entry: JournalEntry) {
     let record = ResponseRecord {
         at: Timestamp::try_from(entry.at)
             .unwrap_or_default()
             .to_string(),
-        unit: entry.unit.clone(),
+        unit: entry.unit,
         epoch: entry.epoch,
-        key: entry.key.clone(),
+        key: entry.key,
         status: entry.status,
-        written: entry.written.clone(),
+        written: entry.written,
     };
 
-    let mut line = serde_json::to_string(&record).unwrap_or_default();
-    line.push('\n');
-    line
+    // Writing strings and numbers to a vector cannot fail.
+    let _ = serde_json::to_writer(&mut *lines, &record);
+    lines.push(b'\n');
 }
 
 #[cfg(test)]
@@ -158,7 +159,7 @@ mod tests {
 
         let mut journal = Journal::open(&path).unwrap();
         journal.bytes = FILE_BYTES_MAX;
-        journal.append("next\n").unwrap();
+        journal.append(b"next\n").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "next\n");
         assert_eq!(
             fs::read_to_string(path.with_extension(ROTATED_EXTENSION)).unwrap(),
