@@ -41,6 +41,9 @@ const RESERVE_BYTES: u64 = 256 << 20;
 /// The most shared buffers that a restore uses for replaying WAL, because the restore shares the host's memory with the
 /// replica.
 const BUFFERS_MB_MAX: u32 = 512;
+/// The processes that decrypt, decompress and write the files of one backup. They yield the CPU to the replicas. Even a
+/// host with fewer cores gains, because each process waits for the disk after each file.
+const PROCESSES: u32 = 4;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A file in the data directory that lists the WAL files which recovery could not fetch, one per line.
 const UNFETCHED_FILE: &str = "dujiang_unfetched";
@@ -227,7 +230,8 @@ impl Repository {
                 &["--type=time", &time, &timeline, "--target-action=promote"]
             }
         };
-        let args = [&["restore", &set], stop].concat();
+        let processes = format!("--process-max={PROCESSES}");
+        let args = [&["restore", &set, &processes], stop].concat();
         self.run_with(env.clone(), &args, LONG_TIMEOUT, Priority::Bulk)
             .await?;
 
