@@ -1,6 +1,6 @@
 //! Polls the status API until a starting platform is ready.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::{Phase, RESTORED, Unit};
@@ -9,10 +9,13 @@ use dujiang_service::retry::Retry;
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, UnitId};
 use serde::de::DeserializeOwned;
+use tokio::time::sleep;
 
 use crate::manifest::Manifest;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most by which a slow response lengthens the pause before the next poll.
+const BUSY_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How long to wait for a starting platform to serve. This allows for creating or cloning the databases, or for their
 /// crash recovery. Startup continues after the timeout.
 pub const SERVING_TIMEOUT: Duration = Duration::from_secs(180);
@@ -134,6 +137,7 @@ pub(crate) async fn wait_at<T: DeserializeOwned>(
 ) -> Result<T, WaitError> {
     let mut retry = Retry::every(POLL_INTERVAL).within(timeout);
     loop {
+        let asked_at = Instant::now();
         let error = match client.get::<T>(path).await {
             Ok(status) => {
                 let Some(missing) = missing(&status) else {
@@ -152,6 +156,8 @@ pub(crate) async fn wait_at<T: DeserializeOwned>(
             }
         };
 
+        // A slow response means a busy CPU, which the starting processes need more than the next poll does.
+        sleep(asked_at.elapsed().min(BUSY_PAUSE_MAX)).await;
         if !retry.pause().await {
             return Err(error);
         }

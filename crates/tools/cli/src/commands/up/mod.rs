@@ -60,7 +60,7 @@ pub struct Args {
     /// Return once the platform is ready, and keep it running until `dujiang down`
     #[arg(short, long)]
     detach: bool,
-    /// Deploy this project once the platform serves, and create the missing resources of its other YAML files
+    /// Deploy this project, and create the missing resources of its other YAML files
     #[arg(long, value_name = "DIR")]
     deploy: Vec<PathBuf>,
     /// Run this program beside the platform to fill it with made-up data and traffic; refused in production
@@ -187,25 +187,41 @@ async fn serve(
     started: Instant,
     output: &Output,
 ) -> Result<!, Failure> {
+    let is_new = supervisor.is_new();
     let platform = supervisor.start(output).await?;
     let prepare = async {
         let serving = supervisor.wait_until_serving(&platform, output).await;
         serving.map_err(|error| error.to_string())?;
 
         let migrated = Box::pin(schema::migrate(&platform, output)).await;
-        migrated.map_err(|failure| format!("cannot migrate the schema: {failure}"))
+        migrated.map_err(|failure| format!("cannot migrate the schema: {failure}"))?;
+        Ok::<_, String>(summarize(&platform, &supervisor.data, started, output).await)
+    };
+    let deployment = Box::pin(deploy(&platform, projects, output));
+    let prepare_and_deploy = async {
+        // The hosts of a new platform have just joined. After a restart, a rollout would skip those that do not report yet.
+        if is_new {
+            tokio::try_join!(prepare, async { Ok(deployment.await) })
+        } else {
+            Ok((prepare.await?, deployment.await))
+        }
     };
     let report = async {
-        let message = match prepare.await {
-            Ok(()) => {
-                let mut summary = summarize(&platform, &supervisor.data, started, output).await;
-                summary.deployed = deploy(&platform, projects, output).await;
+        let message = match Box::pin(prepare_and_deploy).await {
+            Ok((mut summary, deployed)) => {
+                summary.deployed = deployed;
                 if let Err(failure) =
                     decisions::report(&platform.client, &supervisor.data, output).await
                 {
                     output.note(&format!(
                         "cannot check the data of the earlier version: {failure}"
                     ));
+                }
+
+                // A new demonstration books weeks of payments, which would take the CPU from the starting applications.
+                let mut status = None;
+                if is_new {
+                    status = verdict::settled(&platform.client, output).await;
                 }
 
                 if let Some(demonstration) = &mut demonstration {
@@ -218,7 +234,10 @@ async fn serve(
                     output.note(&format!("cannot remove the demonstration: {failure}"));
                 }
 
-                if let Some(status) = verdict::settled(&platform.client, output).await {
+                if !is_new {
+                    status = verdict::settled(&platform.client, output).await;
+                }
+                if let Some(status) = status {
                     summary.units = status.units.len();
                     summary.verdict = status.summary;
                 }
