@@ -13,6 +13,7 @@ use dujiang_api::unit::SyncSet;
 use dujiang_service::{files, lock};
 use dujiang_types::DcId;
 
+use super::commit_module::{self, PIN_SYNC_SET};
 use super::drift::{self, DriftLog, PINNED};
 use super::extension_policy;
 use super::origins::{self, ORIGINS_MAX};
@@ -43,6 +44,7 @@ pub(crate) const CLONING: &str = "-clone-";
 /// The `application_name` under which a rewound replica streams WAL until it is consistent. Under this name, the
 /// replica does not count for the sync set.
 pub(crate) const REWINDING: &str = "-rewind-";
+const MAIN: &str = "postgresql.conf";
 const AUTOVACUUM_OFF: &str = "autovacuum = off\n";
 
 /// Writes a replica's PostgreSQL configuration and password files, and detects and reverts manual changes to its
@@ -71,6 +73,8 @@ struct WrittenConfig {
     custom: BTreeMap<String, String>,
     /// Whether `postgresql.conf` turns autovacuum off.
     is_autovacuum_suspended: bool,
+    /// The commit module, if the server was started with it. It changes only at a start, so it is never a pending restart.
+    module: Option<PathBuf>,
     hba: Option<String>,
     /// Whether the last written `postgresql.conf` makes the replica stream WAL from an upstream server.
     is_following: bool,
@@ -87,7 +91,7 @@ impl WrittenConfig {
         custom: &BTreeMap<String, String>,
         installation: &Installation,
     ) -> String {
-        let text = with_custom(managed, custom, installation);
+        let text = with_custom(managed, custom, self.module.as_deref(), installation);
         if self.is_autovacuum_suspended {
             text + AUTOVACUUM_OFF
         } else {
@@ -104,12 +108,16 @@ impl ConfigFiles {
         } else {
             None
         };
+        let dir = settings.dir.join("conf");
+        let module =
+            commit_module::is_loaded_by(&dir.join(MAIN)).then(|| commit_module::library_file(&dir));
         Self {
-            dir: settings.dir.join("conf"),
+            dir,
             upstream_version: Arc::default(),
             auto: settings.dir.join("pgdata/postgresql.auto.conf"),
             written: Arc::new(Mutex::new(WrittenConfig {
                 custom: settings.parameters.clone(),
+                module,
                 ..WrittenConfig::default()
             })),
             drift: Arc::new(Mutex::new(DriftLog::new(
@@ -128,7 +136,7 @@ impl ConfigFiles {
 
     /// The path of the replica's main configuration file, `postgresql.conf`.
     pub(crate) fn main(&self) -> PathBuf {
-        self.dir.join("postgresql.conf")
+        self.dir.join(MAIN)
     }
 
     /// The path of the replica's `pg_hba.conf`, which decides who may connect to PostgreSQL.
@@ -187,6 +195,10 @@ impl ConfigFiles {
         }
         let main = written.main_text(&managed, &written.custom, installation);
         written.values.extend(values);
+        installation.write_private(
+            &commit_module::sync_set_file(&self.dir),
+            &sync_names(state.sync_set.as_ref()),
+        )?;
         installation.write_private(&self.main(), &main)?;
         written.main = Some(main);
         written.managed = managed;
@@ -236,10 +248,7 @@ impl ConfigFiles {
         let mut written = lock(&self.written);
         let is_changed = written.main.is_some() && written.custom != custom;
         if is_changed {
-            self.revert(&written, installation)?;
-            let main = written.main_text(&written.managed, &custom, installation);
-            installation.write_private(&self.main(), &main)?;
-            written.main = Some(main);
+            self.rewrite_main(&mut written, &custom, installation)?;
         }
 
         written.custom = custom;
@@ -262,11 +271,41 @@ impl ConfigFiles {
             return Ok(false);
         }
 
-        self.revert(&written, installation)?;
-        let main = written.main_text(&written.managed, &written.custom, installation);
+        let custom = written.custom.clone();
+        self.rewrite_main(&mut written, &custom, installation)?;
+        Ok(true)
+    }
+
+    /// Makes the server that is about to start load the commit module, if it can. Call it after [`Self::write`]. Blocks on
+    /// the disk.
+    pub(crate) fn load_commit_module(
+        &self,
+        installation: &Installation,
+    ) -> Result<(), PostgresError> {
+        let module = commit_module::install(&self.dir, files::parent(&self.auto), installation)?
+            .then(|| commit_module::library_file(&self.dir));
+
+        let mut written = lock(&self.written);
+        if written.module != module {
+            written.module = module;
+            let custom = written.custom.clone();
+            self.rewrite_main(&mut written, &custom, installation)?;
+        }
+        Ok(())
+    }
+
+    /// Writes `postgresql.conf` with the managed parameters as last written.
+    fn rewrite_main(
+        &self,
+        written: &mut WrittenConfig,
+        custom: &BTreeMap<String, String>,
+        installation: &Installation,
+    ) -> Result<(), PostgresError> {
+        self.revert(written, installation)?;
+        let main = written.main_text(&written.managed, custom, installation);
         installation.write_private(&self.main(), &main)?;
         written.main = Some(main);
-        Ok(true)
+        Ok(())
     }
 
     /// Locks and returns the log of configuration drift: the changes to protected settings that were not made by the
@@ -303,10 +342,7 @@ impl ConfigFiles {
                 .map(|()| self.drift().needs_reload = true)
         };
 
-        for (name, expected) in [
-            ("postgresql.conf", &written.main),
-            ("pg_hba.conf", &written.hba),
-        ] {
+        for (name, expected) in [(MAIN, &written.main), ("pg_hba.conf", &written.hba)] {
             let Some(expected) = expected else { continue };
             let path = self.dir.join(name);
             let actual = read(&path)?;
@@ -530,6 +566,8 @@ fn parameters(
         ("restore_command", String::new()),
         ("wal_level", "logical".to_owned()),
         ("synchronous_commit", "on".to_owned()),
+        // The commit module does not see `COMMIT PREPARED`.
+        ("max_prepared_transactions", "0".to_owned()),
         (
             "synchronous_standby_names",
             sync_names(state.sync_set.as_ref()),
@@ -569,12 +607,6 @@ fn parameters(
         ("primary_slot_name", slot),
         // A crash ends the epoch and must lead to an election.
         ("restart_after_crash", "off".to_owned()),
-        (
-            "shared_preload_libraries",
-            settings
-                .installation
-                .preload_libraries(&["pg_stat_statements"]),
-        ),
         ("logging_collector", "off".to_owned()),
         ("log_destination", "stderr".to_owned()),
         // The format that `dujiang-logs` parses.
@@ -604,10 +636,11 @@ fn main_text(values: &[(&str, String)]) -> String {
     text
 }
 
-/// Appends a unit's own parameters, which override earlier lines. Validation has restricted their names and characters.
+/// Appends the preloaded libraries and a unit's own parameters, which override earlier lines. Validation has restricted their names and characters.
 fn with_custom(
     managed: &str,
     custom: &BTreeMap<String, String>,
+    commit_module: Option<&Path>,
     installation: &Installation,
 ) -> String {
     let mut text = managed.to_owned() + &extension_policy::comment(custom);
@@ -618,14 +651,18 @@ fn with_custom(
             modules.push(module);
         }
     }
-    if modules.len() > 1 {
-        let libraries = installation.preload_libraries(&modules);
-        let _ = writeln!(
-            text,
-            "shared_preload_libraries = '{}'",
-            libraries.replace('\'', "''")
-        );
+    let mut libraries = installation.preload_libraries(&modules);
+    if let Some(path) = commit_module {
+        let separator = if libraries.is_empty() { "" } else { "," };
+        let path = path.display().to_string().replace('"', "\"\"");
+        let _ = write!(libraries, "{separator}\"{path}\"");
+        let _ = writeln!(text, "{PIN_SYNC_SET} = 'on'");
     }
+    let _ = writeln!(
+        text,
+        "shared_preload_libraries = '{}'",
+        libraries.replace('\'', "''")
+    );
 
     for (name, value) in custom
         .iter()

@@ -7,6 +7,8 @@ use dujiang_api::unit::UnverifiedInterval;
 use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 
+use super::commit_module::PIN_SYNC_SET;
+
 /// The name of the PostgreSQL parameter that sets which standbys must confirm a commit, that is the sync set.
 pub(crate) const SYNC_NAMES: &str = "synchronous_standby_names";
 /// The name under which changes to the objects in schema `dujiang` are reported.
@@ -22,6 +24,7 @@ pub(crate) const PINNED: &[&str] = &[
     "hba_file",
     "hot_standby",
     "ignore_checksum_failure",
+    "max_prepared_transactions",
     "max_slot_wal_keep_size",
     "restart_after_crash",
     "restore_command",
@@ -46,6 +49,7 @@ pub(crate) const PINNED: &[&str] = &[
 /// or they are directives that read other files.
 const UNPINNED: &[&str] = &[
     SYNC_NAMES,
+    PIN_SYNC_SET,
     "primary_conninfo",
     "primary_slot_name",
     "recovery_target_timeline",
@@ -133,7 +137,7 @@ impl DriftLog {
         self.entries.insert(setting.to_owned(), drift);
 
         let affects_commits =
-            [SYNC_NAMES, FENCE].contains(&setting) || setting.starts_with("include");
+            [SYNC_NAMES, PIN_SYNC_SET, FENCE].contains(&setting) || setting.starts_with("include");
         if affects_commits && let Some(epoch) = self.serving {
             self.generation += 1;
             self.unverified.get_or_insert(UnverifiedInterval {

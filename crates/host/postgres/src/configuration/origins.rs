@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::error::{PostgresError, file_error};
-use crate::programs::installation::Installation;
+use crate::programs::installation::{Installation, data_major};
 
 /// The number of replication origins that every server must allow: the origins that `fence.sql` creates, plus the
 /// origins of a subscription. WAL replay fails on a server that allows too few.
@@ -16,10 +16,8 @@ const OWN_PARAMETER_SINCE: u32 = 18;
 /// The name of the PostgreSQL parameter that limits replication origins in the major version of the data directory
 /// `data`. The parameter must be set to [`ORIGINS_MAX`].
 pub(crate) fn parameter(data: &Path) -> &'static str {
-    let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
-
-    match version.trim().parse::<u32>() {
-        Ok(major) if major >= OWN_PARAMETER_SINCE => "max_active_replication_origins",
+    match data_major(data) {
+        Some(major) if major >= OWN_PARAMETER_SINCE => "max_active_replication_origins",
         _ => "max_replication_slots",
     }
 }

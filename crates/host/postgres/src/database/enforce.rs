@@ -1,7 +1,7 @@
 //! The periodic check that finds, reverts and reports changes to a replica's protected configuration.
 //!
-//! This check only repairs and reports. The checks in `fence.sql` are what keep an unsafe commit from being
-//! acknowledged.
+//! This check only repairs and reports. The commit module and the checks in `fence.sql` are what keep an unsafe commit
+//! from being acknowledged.
 
 use dujiang_api::protocol::report::Drift;
 use dujiang_api::unit::UnverifiedInterval;

@@ -205,8 +205,8 @@ pub(crate) async fn drop_triggers(session: &Session) -> Result<bool, PostgresErr
 /// The agent's sessions that run `VACUUM` or `REINDEX` are included, because they run the application's
 /// index expressions. Their statement identifies these sessions, because an expression can change `application_name`.
 ///
-/// A commit that waits for a standby is spared: it writes nothing more, and terminating it would make it visible before
-/// it is replicated.
+/// A commit that waits for a standby is spared: it writes nothing more, and without the commit module its end would reveal it
+/// before it is replicated.
 pub(crate) async fn terminate(session: &Session, condition: &str) -> Result<(), PostgresError> {
     let sql = format!(
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity

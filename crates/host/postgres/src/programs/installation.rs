@@ -47,6 +47,12 @@ const EXCERPT_BYTES: usize = 2000;
 /// The version that each `postgres` executable has printed, by path. Every stopped replica asks for it once a second.
 static VERSIONS: Mutex<BTreeMap<PathBuf, (FileVersion, String)>> = Mutex::new(BTreeMap::new());
 
+/// The major version of PostgreSQL that has created the data directory `data`.
+pub(crate) fn data_major(data: &Path) -> Option<u32> {
+    let version = fs::read_to_string(data.join("PG_VERSION")).ok()?;
+    version.trim().parse().ok()
+}
+
 /// One set of installed PostgreSQL programs on the host, and the Unix user as which the agent runs them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Installation {
@@ -225,9 +231,13 @@ impl Installation {
     }
 
     /// Atomically writes a file that only PostgreSQL's user can read. It has its owner before it becomes visible.
-    pub(crate) fn write_private(&self, path: &Path, text: &str) -> Result<(), PostgresError> {
+    pub(crate) fn write_private(
+        &self,
+        path: &Path,
+        content: &(impl AsRef<[u8]> + ?Sized),
+    ) -> Result<(), PostgresError> {
         let (uid, gid) = self.user.map(|user| (user.uid, user.gid)).unzip();
-        files::replace(path, text.as_bytes(), files::MODE_SECRET, |file| {
+        files::replace(path, content.as_ref(), files::MODE_SECRET, |file| {
             fchown(file, uid, gid)
         })
         .map_err(file_error("write", path))

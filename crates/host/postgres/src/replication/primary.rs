@@ -158,10 +158,16 @@ impl Replica {
             self.apply_set(&session, &self.state()).await?;
         }
 
+        // A set is retired only after the steps below, so the table also has the set before an interrupted change.
+        let mut earlier_acks: Vec<u32> =
+            before.iter().map(|set| set.required_acks.into()).collect();
+        if !is_applied {
+            let sql = "SELECT required_acks FROM dujiang.sync_sets WHERE valid_until = 'infinity'";
+            earlier_acks.extend(session.column::<u32>("list the sync sets", sql).await?);
+        }
+
         let generation = self.files.drift().generation;
-        if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some())
-            && set.required_acks > 0
-        {
+        if (earlier_acks.contains(&0) || self.unverified().is_some()) && set.required_acks > 0 {
             // The checkpointer enables synchronous replication, and reloads its settings before each
             // checkpoint.
             let dedicated = self.new_session().await?;
@@ -170,7 +176,10 @@ impl Replica {
                 .await?;
         }
 
-        let quorum_changed = before.is_none_or(|before| before.required_acks != set.required_acks);
+        let quorum_changed = before.is_none()
+            || earlier_acks
+                .iter()
+                .any(|acks| *acks != u32::from(set.required_acks));
         self.settle_senders(&session, set, quorum_changed).await?;
         session
             .rows("retire earlier sync sets", &retire_other_sets_sql(set))

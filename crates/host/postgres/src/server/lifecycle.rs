@@ -282,6 +282,10 @@ impl Replica {
     }
 
     async fn start_prepared(&self) -> Result<(), PostgresError> {
+        let (files, installation) = (self.files.clone(), self.settings.installation.clone());
+        self.run_blocking(move |_| files.load_commit_module(&installation))
+            .await?;
+
         let log = self.log_file();
         let log_from = std::fs::metadata(&log).map_or(0, |meta| meta.size());
         lock(&self.monitor).log_from = Some(log_from);
@@ -454,7 +458,7 @@ impl Replica {
         self.is_stopped().await.map(drop)
     }
 
-    /// Stops PostgreSQL with a fast shutdown; commits that still wait for the sync set are not acknowledged. After
+    /// Stops PostgreSQL with a fast shutdown, which lets waiting commits reach the sync set first. After
     /// `budget`, falls back to an immediate shutdown, which leaves a primary unsealed.
     pub async fn stop_gracefully(&self, budget: Duration) -> Result<(), PostgresError> {
         let Some(run) = self.current_run() else {

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::postgres::dependency::{DataDependency, DependencyKind};
 use dujiang_database::series::{BackupType, RecoveryTarget};
+use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, restore};
-use dujiang_postgres::{Installation, Replica};
 use serde_json::{from_value, json};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use crate::fixtures::{Renewal, TTL_LONG_MS, primary, promote};
 use crate::lineage::source_of;
-use crate::support::{Node, set, settings, temp_dir};
+use crate::support::{Node, release, set, settings, temp_dir};
 
 /// One name for each of the 20,902 ideographs of Unicode 1.1. ICU 75 and ICU 78 sort some of them differently.
 const PAYEES: &str = "CREATE EXTENSION pg_trgm;
@@ -36,17 +36,6 @@ const CHANGE_LIBRARY: &str = "DO $$ BEGIN
     EXECUTE format('UPDATE pg_collation SET collversion = ''1.0'', %I = ''zh'' WHERE collname = ''names''',
         (SELECT attname FROM pg_attribute WHERE attrelid = 'pg_collation'::regclass AND attname LIKE 'coll%locale'));
     END $$";
-
-/// A release that `scripts/install-deps databases` installs.
-fn release(version: &str) -> Installation {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/tools");
-    let bin = tools.join(format!("postgresql-{version}/bin"));
-    let bin = bin.canonicalize();
-
-    Installation::find()
-        .unwrap()
-        .with_binaries(bin.expect("run scripts/install-deps databases"))
-}
 
 /// Runs the database in `dir`, which sorts in Chinese, as the primary of `epoch`.
 async fn run_on(dir: &Path, version: &str, epoch: u64) -> (Node, Renewal) {

@@ -1,16 +1,18 @@
 //! Overrides of protected settings, and an application role that attacks the agent. No agent task runs here, so
 //! nothing is repaired until a test calls `enforce_configuration`: the same situation as a frozen agent.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
+use dujiang_postgres::Settings;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-use crate::fixtures::{Renewal, primary};
-use crate::support::{Node, TIMEOUT, set, temp_dir};
+use crate::fixtures::{Renewal, TTL_LONG_MS, node_with, promote};
+use crate::support::{Node, TIMEOUT, set, settings, temp_dir};
 
 /// An open primary that waits for one standby.
 struct Pair {
@@ -22,7 +24,34 @@ struct Pair {
 }
 
 async fn pair(dir: &Path) -> Pair {
-    let (a, lease) = primary(dir, "a", &set(1, &["b"])).await;
+    Box::pin(pair_of(dir, settings(dir, "a"))).await
+}
+
+/// A pair whose primary lacks the commit module, as if version 0.2 had started it.
+async fn pair_without_module(dir: &Path) -> Pair {
+    let mut settings = settings(dir, "a");
+    let (real, wrapper) = (settings.installation.path(""), dir.join("bin"));
+    fs::create_dir(&wrapper).unwrap();
+    for program in fs::read_dir(&real).unwrap().map(Result::unwrap) {
+        symlink(program.path(), wrapper.join(program.file_name())).unwrap();
+    }
+
+    let postgres = wrapper.join("postgres");
+    let script = format!(
+        "#!/bin/sh\n[ \"$1\" != -D ] || set -- \"$@\" -c shared_preload_libraries=\nexec '{}' \"$@\"\n",
+        real.join("postgres").display()
+    );
+    fs::remove_file(&postgres).unwrap();
+    fs::write(&postgres, script).unwrap();
+    fs::set_permissions(&postgres, Permissions::from_mode(0o755)).unwrap();
+
+    settings.installation = settings.installation.with_binaries(wrapper);
+    Box::pin(pair_of(dir, settings)).await
+}
+
+async fn pair_of(dir: &Path, primary: Settings) -> Pair {
+    let a = node_with(primary).await;
+    let lease = promote(&a, 1, &set(1, &["b"]), TTL_LONG_MS).await;
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
@@ -107,7 +136,7 @@ async fn sync_set_override_blocks_acknowledgements() {
     let dir = temp_dir();
     let Pair {
         a, b, admin, app, ..
-    } = &Box::pin(pair(dir.path())).await;
+    } = &Box::pin(pair_without_module(dir.path())).await;
     assert_eq!(write(app, "").await, Ok(()));
     assert_eq!(
         write(app, "SET LOCAL synchronous_commit = off")
@@ -206,7 +235,7 @@ async fn proof_covers_exactly_the_visible_commits() {
     let dir = temp_dir();
     let Pair {
         a, b, admin, app, ..
-    } = &Box::pin(pair(dir.path())).await;
+    } = &Box::pin(pair_without_module(dir.path())).await;
     let reader = &a.connect().await.unwrap();
     // At this level the proof fails without waiting.
     let setup = [

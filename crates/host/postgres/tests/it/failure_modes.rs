@@ -1,5 +1,4 @@
-//! Tests of known PostgreSQL high-availability pitfalls: crashes, failed starts, cancelled commits and
-//! stalled disks.
+//! Tests of known PostgreSQL high-availability pitfalls: crashes, failed starts and stalled disks.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -20,7 +19,7 @@ use crate::fake_agent::ReplicaRef;
 use crate::fixtures::{
     self, GuardHandle, TTL_LONG_MS, TTL_MS, node, node_with, primary, promote, send,
 };
-use crate::support::{Node, TIMEOUT, set, settings, temp_dir, terminate_sessions, wait_for};
+use crate::support::{Node, TIMEOUT, set, settings, temp_dir, wait_for};
 
 async fn number(client: &Client, sql: &str) -> i64 {
     client.query_one(sql, &[]).await.unwrap().get(0)
@@ -154,80 +153,6 @@ async fn reports_startup_errors() {
     // The failed starts did no damage.
     a.replica.start().await.unwrap();
     a.position().await;
-}
-
-#[tokio::test]
-async fn terminated_commit_is_not_acknowledged() {
-    let dir = temp_dir();
-    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
-    b.replica.detach().await.unwrap();
-
-    let client = a.connect().await.unwrap();
-    let waiting =
-        tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
-    let admin = a.connect_as("dujiang").await.unwrap();
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while number(
-        &admin,
-        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
-    )
-    .await
-        == 0
-    {
-        assert!(!waiting.is_finished(), "{:?}", waiting.await);
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "the commit does not wait"
-        );
-    }
-
-    assert_eq!(
-        number(&admin, "SELECT count(*) FROM public.t").await,
-        0,
-        "a waiting commit is invisible"
-    );
-
-    terminate_sessions(&admin).await;
-    assert!(
-        waiting.await.unwrap().is_err(),
-        "acknowledged without a second copy"
-    );
-
-    // The session is gone and the setting is unchanged.
-    assert_eq!(
-        number(
-            &admin,
-            "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'"
-        )
-        .await,
-        0
-    );
-
-    let names = admin
-        .query_one("SHOW synchronous_standby_names", &[])
-        .await
-        .unwrap();
-    assert_eq!(names.get::<_, String>(0), "ANY 1 (\"b\")");
-
-    // The unacknowledged row is now visible locally.
-    assert_eq!(number(&admin, "SELECT count(*) FROM public.t").await, 1);
-
-    // The set is therefore confirmed only after the standby has that row too.
-    assert!(a.replica.set_sync(&set(1, &["b"])).await.is_err());
-
-    b.follow(&a).await;
-    a.replica.set_sync(&set(1, &["b"])).await.unwrap();
-
-    let caught_up = a.position().await.flushed;
-    b.wait_for_replay(caught_up).await;
-    assert_eq!(
-        number(
-            &b.connect_as("dujiang").await.unwrap(),
-            "SELECT count(*) FROM public.t"
-        )
-        .await,
-        1
-    );
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ mod authentication;
 mod budget;
 mod change_feed;
 mod collations;
+mod commit_module;
 mod compatibility;
 mod damage;
 mod drift;

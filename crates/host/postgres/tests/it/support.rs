@@ -53,6 +53,17 @@ pub(crate) fn set(need: u8, members: &[&str]) -> SyncSet {
     }
 }
 
+/// A release that `scripts/install-deps databases` installs.
+pub(crate) fn release(version: &str) -> Installation {
+    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/tools");
+    let bin = tools.join(format!("postgresql-{version}/bin"));
+    let bin = bin.canonicalize();
+
+    Installation::find()
+        .unwrap()
+        .with_binaries(bin.expect("run scripts/install-deps databases"))
+}
+
 pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
     let database_identity = dir.join(name).join("postgres.pem");
     fs::create_dir_all(dir.join(name)).unwrap();
@@ -309,16 +320,6 @@ pub(crate) async fn wait_for(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
-/// Terminates every application session.
-pub(crate) async fn terminate_sessions(admin: &Client) {
-    let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'app'";
-    let deadline = Instant::now() + TIMEOUT;
-    while admin.query_one(end, &[]).await.unwrap().get::<_, i64>(0) > 0 {
-        assert!(Instant::now() < deadline, "the sessions do not end");
         sleep(Duration::from_millis(10)).await;
     }
 }
