@@ -1,7 +1,9 @@
 """Compares the database endpoint with plain PostgreSQL. `docs/applications/compatibility.md` explains each expected difference."""
 
 import contextlib
+import os
 import re
+import signal
 import tempfile
 import threading
 import unittest
@@ -22,7 +24,9 @@ CONNECTIONS_MAX = 300
 # Guards against a run in which both servers fail alike.
 ASYNCPG_PASSES_MIN = 200
 IS_DRAINING = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE application_name = 'dujiang-drain'"
-WAITING_PROOFS = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE wait_event = 'PgSleep'"
+HAS_RUN = """SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity
+    WHERE application_name = %s AND query = %s AND wait_event IN ('ClientRead', 'SyncRep', 'transactionid')"""
+HAS_MODULE = "SELECT count(*) FROM pg_settings WHERE name = 'dujiang.pin_sync_set'"
 HIDDEN_WRITE = """
     CREATE TABLE paid (id int PRIMARY KEY);
     CREATE FUNCTION pay(int) RETURNS int LANGUAGE sql AS 'INSERT INTO paid VALUES ($1) ON CONFLICT DO NOTHING; SELECT 1';
@@ -36,6 +40,36 @@ def standby():
 
 def move():
     cluster.move(NAME, standby())
+
+
+def standby_directory():
+    return DATA / "dc" / standby() / "units" / cluster.id_of("unit", NAME)
+
+
+def restart_standby():
+    pid_file = standby_directory() / "pgdata/postmaster.pid"
+    pid = pid_file.read_text().split()[0]
+    os.kill(int(pid), signal.SIGINT)
+
+    def lines():
+        with contextlib.suppress(FileNotFoundError):
+            return pid_file.read_text().split()
+
+    wait_for("a new standby", lines, lambda found: found and found[0] != pid and found[-1] == "ready")
+
+
+@contextlib.contextmanager
+def primary_without_module():
+    """Moves the unit to a server that cannot load the commit module, like one that version 0.2 has started."""
+    conf = standby_directory() / "conf"
+    run("mount", "--bind", "-o", "noexec", conf, conf)
+    try:
+        restart_standby()
+        move()
+        cluster.wait_replicated()
+        yield
+    finally:
+        run("umount", "--lazy", conf)
 
 
 class Postgres(unittest.TestCase):
@@ -69,8 +103,8 @@ class Postgres(unittest.TestCase):
         self.assertEqual(sql_sessions.play(self.endpoint, lambda: [move(), move()]), expected)
 
     def test_no_retry_confirms_an_unreplicated_commit(self):
-        def connect(url, autocommit=True):
-            return self.enterContext(contextlib.closing(psycopg.connect(url, autocommit=autocommit)))
+        def connect(url, name, autocommit=True):
+            return self.enterContext(contextlib.closing(psycopg.connect(url, application_name=name, autocommit=autocommit)))
 
         def check(retry):
             writer.execute("DELETE FROM paid")
@@ -78,26 +112,51 @@ class Postgres(unittest.TestCase):
                 for (pid,) in writer.execute("SELECT pid FROM pg_stat_replication").fetchall():
                     senders.enter_context(cluster.frozen(pid))
                 attempts = []
-                for connection, sql in (writer, "INSERT INTO paid VALUES (1)"), (retrier, retry):
+                for connection, name, sql in (writer, "writer", "INSERT INTO paid VALUES (1)"), (retrier, "retrier", retry):
                     attempts.append(pool.submit(connection.execute, sql))
-                    wait_for("the proof", lambda: attempts[-1].done() or observer.execute(WAITING_PROOFS).fetchone()[0] >= len(attempts))
-                self.assertEqual([attempt.done() for attempt in attempts], [False, False], retry)
+                    wait_for("the statement", lambda: observer.execute(HAS_RUN, [name, sql]).fetchone()[0])
+                self.assertFalse(attempts[0].done(), retry)
+                if attempts[1].done():
+                    self.assertEqual(attempts[1].result().fetchall(), [], retry)
             observer.rollback()
             return [attempt.exception() and attempt.exception().sqlstate for attempt in attempts]
 
-        writer, retrier = connect(self.endpoint), connect(self.second_endpoint)
-        # Within a transaction block, results wait for no proof.
-        observer = connect(self.endpoint, autocommit=False)
+        def check_all(has_module):
+            self.assertEqual(writer.execute(HAS_MODULE).fetchone()[0], has_module)
+            for retry in ["SELECT * FROM payment", "SELECT ### 1", "SELECT * FROM paid", "TABLE paid; ROLLBACK"]:
+                self.assertEqual(check(retry), [None, None])
+            self.assertEqual(check("INSERT INTO paid VALUES (1)"), [None, "23505"])
+
+        writer, retrier = connect(self.endpoint, "writer"), connect(self.second_endpoint, "retrier")
+        # Within a transaction block, results wait for no read lease.
+        observer = connect(self.endpoint, "observer", autocommit=False)
         writer.execute(f"{HIDDEN_WRITE}; SET synchronous_commit = off")
         self.addCleanup(execute, self.endpoint, "DROP TABLE paid; DROP FUNCTION pay CASCADE")
 
-        # The primary is once on the sidecars' host, and once on another.
-        for _ in HOME, NEAR:
-            move()
-            cluster.wait_replicated()
-            for retry in ["SELECT * FROM payment", "SELECT ### 1", "SELECT * FROM paid", "BEGIN; TABLE paid; ROLLBACK"]:
-                self.assertEqual(check(retry), [None, None])
-            self.assertEqual(check("INSERT INTO paid VALUES (1)"), [None, "23505"])
+        with primary_without_module():
+            check_all(has_module=False)
+        move()
+        cluster.wait_replicated()
+        check_all(has_module=True)
+
+    def test_cancelled_commit_is_unknown_while_no_standby_answers(self):
+        execute(self.endpoint, "CREATE TABLE stalled (id integer)")
+        cluster.wait_replicated()
+        sql = "INSERT INTO stalled VALUES (1)"
+
+        with ThreadPoolExecutor() as pool, psycopg.connect(self.second_endpoint) as observer:
+            with psycopg.connect(self.endpoint, application_name="writer", autocommit=True) as writer:
+                replica = standby_directory() / "pgdata"
+                server = cluster.find_processes(lambda directory, _: (directory / "cwd").resolve() == replica)
+                with cluster.frozen_all(cluster.processes_of(standby(), lambda arguments: "agent" in arguments) + server):
+                    attempt = pool.submit(writer.execute, sql)
+                    wait_for("the commit", lambda: observer.execute(HAS_RUN, ["writer", sql]).fetchone()[0])
+                    writer.cancel()
+                    self.assertIn("the outcome of the transaction is unknown", str(attempt.exception(cluster.TIMEOUT)))
+                    self.assertEqual(observer.execute("TABLE stalled").fetchall(), [])
+
+        cluster.wait_replicated()
+        wait_for("the row", lambda: execute(self.endpoint, "TABLE stalled"))
 
     def test_asyncpg_suite(self):
         suite = AsyncpgSuite(self.enterContext(tempfile.TemporaryDirectory()))

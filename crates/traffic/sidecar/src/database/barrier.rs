@@ -1,23 +1,19 @@
-//! The barrier: proves, from a session of its own, that every commit visible on a primary has reached the sync set.
+//! The barrier: the sidecar's own session on a primary, for which the end of a client's transaction may have to wait.
 //!
-//! Most responses are proven by a check in the client's own session (see the `proof` module). The barrier serves the
-//! remaining responses, for example an error inside an open transaction, or a read on the primary's host.
+//! The barrier renews the [read lease](dujiang_types::read_lease) while clients send requests, so normally nobody waits.
 //!
-//! One proof covers all transactions that ended before the proof began, so concurrent callers share proofs:
+//! A primary can lack the commit module, for example during an upgrade from version 0.2. It may then show a commit that
+//! no standby has, so the end of every transaction waits until the barrier has proven that all visible commits are
+//! replicated. Concurrent callers share proofs:
 //!
 //! 1. Proofs are numbered, and run one at a time.
 //! 2. A caller needs the first proof that begins after its call. A proof that is already running may have taken its
 //!    snapshot too early.
 //! 3. If another caller has completed that proof in the meantime, the caller returns at once. Otherwise the caller runs
 //!    the proof.
-//!
-//! The barrier's session also renews the [read lease](dujiang_types::read_lease), while clients send requests.
-//!
-//! For example, proof 7 on unit-1 begins at 10:00:00.000 and takes 2 ms. Three reads end at 10:00:00.001, and all need
-//! proof 8. The first read runs proof 8 when proof 7 has ended, and the other two return without a query.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dujiang_api::bindings::SIDECAR_SESSION_NAME;
@@ -28,7 +24,7 @@ use tokio::sync::Mutex;
 use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::snapshot::ProvenSnapshot;
-use super::wire::{Fatal, invalid};
+use super::wire::Fatal;
 use crate::context::Context;
 
 /// How long the sidecar waits for the proof that a primary's commits are replicated, before it reports an unknown
@@ -64,8 +60,8 @@ pub(super) struct Barrier {
     /// The number of replication proofs that have begun on this barrier. A caller needs the proof with the next number,
     /// because a running proof may have started too early for it.
     begun: AtomicU64,
-    /// The number of renewals of the read lease that wait for the session, or for the sync set.
-    renewals: AtomicU64,
+    /// Whether a renewal of the read lease waits for the session, or for the sync set.
+    is_renewing: AtomicBool,
     state: Mutex<ProofState>,
 }
 
@@ -84,7 +80,7 @@ impl Barrier {
             primary,
             snapshot,
             begun: AtomicU64::new(0),
-            renewals: AtomicU64::new(0),
+            is_renewing: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -106,22 +102,21 @@ impl Barrier {
     /// Begins a renewal of the read lease if one is due, so that the renewal runs beside a client's request.
     pub(super) fn keep_lease(self: &Arc<Self>) {
         let now_ms = boottime_ms();
-        if self.is_renewing() || !self.snapshot.lease().claim_renewal(now_ms) {
+        if self.is_renewing.load(Ordering::SeqCst) || !self.snapshot.lease().claim_renewal(now_ms) {
             return;
         }
 
-        self.renewals.fetch_add(1, Ordering::SeqCst);
+        self.is_renewing.store(true, Ordering::SeqCst);
         let barrier = Arc::clone(self);
         tokio::spawn(async move {
             // A response that needs the lease tries again, and reports the failure.
             let _ = barrier.prove(now_ms + DURATION_MS / 2).await;
-            barrier.renewals.fetch_sub(1, Ordering::SeqCst);
+            barrier.is_renewing.store(false, Ordering::SeqCst);
         });
     }
 
-    /// Whether a proof would first have to wait for a renewal's round trip to a standby.
-    pub(super) fn is_renewing(&self) -> bool {
-        self.renewals.load(Ordering::SeqCst) > 0
+    pub(super) fn has_lease(&self) -> bool {
+        self.snapshot.lease().covers(boottime_ms())
     }
 
     /// Returns once every commit that was visible before this call is replicated, and no other primary is known to have
@@ -135,7 +130,12 @@ impl Barrier {
         let needed = self.begun.load(Ordering::SeqCst) + 1;
         let prove = async {
             let mut state = self.state.lock().await;
-            if state.proven >= needed && self.snapshot.lease().covers(lease_ms) {
+            let is_proven = state.proven >= needed
+                || state
+                    .session
+                    .as_ref()
+                    .is_some_and(|session| session.hides_commits);
+            if is_proven && self.snapshot.lease().covers(lease_ms) {
                 return Ok(());
             }
 
@@ -180,13 +180,8 @@ impl Barrier {
             self.snapshot.lease().renew(sent_ms);
         }
 
-        let call = self.snapshot.check(session.checks.function);
-        let rows = session.exchange(&call).await?;
-        let result = rows.first().and_then(|row| row.first());
-        let result = result.ok_or_else(|| invalid("the check returned no snapshot"))?;
-
-        if self.snapshot.advance(result) {
-            self.context.commits.notify_one();
+        if !session.hides_commits {
+            self.snapshot.advance(session).await?;
         }
         Ok(())
     }

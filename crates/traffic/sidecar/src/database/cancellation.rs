@@ -50,7 +50,7 @@ pub(super) struct CancelTargets(Mutex<BTreeMap<u32, Target>>);
 /// A database client's entry in [`CancelTargets`], through which its statements can be cancelled. Dropping it removes
 /// the entry.
 pub(super) struct Registration<'a> {
-    targets: &'a CancelTargets,
+    pub(super) targets: &'a CancelTargets,
     pid: u32,
     secret: [u8; 4],
     cancelled: Arc<Notify>,
@@ -86,15 +86,15 @@ impl CancelTargets {
     }
 
     /// Handles a client's `CancelRequest`, whose `key` is a process ID and a secret, by passing it to the backend that
-    /// serves that client now. If a move holds the client, wakes the waiting session instead. Like PostgreSQL, it
+    /// serves that client now. Also wakes the client's session, which a move may be holding. Like PostgreSQL, it
     /// ignores an unknown key.
     pub(super) async fn cancel(&self, key: &[u8]) -> io::Result<()> {
         let target = integer(key).and_then(|pid| lock(&self.0).get(&pid).cloned());
         let Some(target) = target.filter(|target| key.get(4..) == Some(&target.secret[..])) else {
             return Ok(());
         };
+        target.cancelled.notify_waiters();
         let Some(backend) = target.backend else {
-            target.cancelled.notify_waiters();
             return Ok(());
         };
 

@@ -19,7 +19,6 @@ use tokio::time::{Instant, timeout};
 use super::barrier::Barrier;
 use super::cancellation::{Backend, CancelTargets, Registration};
 use super::feed;
-use super::forecast::Forecast;
 use super::protocol::{
     ENCRYPTION_REFUSED, STATUS_IDLE, authentication, backend, frontend, sqlstate,
 };
@@ -57,12 +56,12 @@ const REFUSALS: [&str; 5] = [
 
 struct Endpoint {
     context: Arc<Context>,
-    /// For each unit and epoch, the barrier: the sidecar's own session that proves commits to be replicated on behalf
+    /// For each unit and epoch, the barrier: the sidecar's own session that renews the read lease on behalf
     /// of all clients. The references are weak, so a barrier and its server session end with the last client session
     /// that uses them.
     barriers: Mutex<HashMap<(UnitId, Epoch), Weak<Barrier>>>,
-    /// For each unit's latest primary, the last snapshot whose commits are proven to be replicated, from which the next
-    /// check starts. Snapshots outlive barriers, because some programs open a new connection for every request.
+    /// For each unit's latest primary, the read lease and the last proven snapshot.
+    /// Both outlive barriers, because some programs open a new connection for every request.
     snapshots: Mutex<HashMap<UnitId, (Primary, ProvenSnapshot)>>,
     cancel_targets: CancelTargets,
     feed_provers: feed::Provers,
@@ -202,7 +201,6 @@ impl Endpoint {
             received: BytesMut::new(),
             sendable: BytesMut::new(),
             state: ObservedState::default(),
-            forecast: Forecast::default(),
         };
         let result = self.run_session(&mut client).await;
 
@@ -254,14 +252,7 @@ impl Endpoint {
         complete_login(client, &server, &registration);
 
         loop {
-            let end = relay(
-                client,
-                &mut server,
-                &barrier,
-                &self.cancel_targets,
-                &mut routes,
-            )
-            .await?;
+            let end = relay(client, &mut server, &barrier, &registration, &mut routes).await?;
             if end == End::Disconnected {
                 let _ = timeout(EXCHANGE_TIMEOUT, server.close()).await;
                 return Ok(());
@@ -536,7 +527,7 @@ impl Endpoint {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::proof::Proof;
+    use super::super::tracker::Tracker;
     use super::super::wire::Message;
     use super::*;
 
@@ -550,15 +541,14 @@ mod tests {
 
         #[test]
         fn arbitrary_messages_do_not_panic(messages in prop::collection::vec(("[QPBESHFdcfCZGVs]", any::<Vec<u8>>()), 0..20)) {
-            let mut proof = Proof::default();
-            let mut forecast = Forecast::default();
+            let mut tracker = Tracker::default();
             let mut state = ObservedState::default();
             for (kind, body) in messages {
                 let message = Message::take(&mut frame(kind.bytes().next(), &body)).unwrap().unwrap();
                 Startup::parse(&body);
                 state.on_request(&message);
-                proof.on_request(&message, &mut forecast, &mut BytesMut::new());
-                proof.on_response(&message, &mut BytesMut::new());
+                tracker.on_request(message.kind());
+                tracker.on_response(message.kind(), message.body());
             }
         }
     }

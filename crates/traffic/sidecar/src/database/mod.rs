@@ -1,19 +1,18 @@
 //! The database endpoint: a PostgreSQL proxy that follows each unit's primary and enforces its fence.
 //!
 //! Every client has its own server session. For a planned move, the sidecar closes that session between two
-//! transactions, and recreates its state on the new primary. No response that implies a commit reaches a client before
-//! the commit is replicated; the `proof` module explains how.
+//! transactions, and recreates its state on the new primary. The commit module in PostgreSQL hides a
+//! commit until it is replicated, and the `barrier` module keeps a replaced primary from answering.
 
 mod barrier;
 mod cancellation;
 mod endpoint;
 mod feed;
-mod forecast;
 mod outbox;
-mod proof;
 mod protocol;
 mod proxy;
 mod relay;
+mod responses;
 mod server;
 mod session_state;
 mod snapshot;

@@ -3,7 +3,7 @@
 //! A program sends a message by inserting a row into `outbox.messages` in its own transaction. For each local primary,
 //! the sidecar then does the following:
 //!
-//! 1. It opens a database session and runs `dujiang_outbox::relay`. Each commit of the program wakes the relay.
+//! 1. It opens a database session and runs `dujiang_outbox::relay`. The end of each transaction of the program wakes the relay.
 //! 2. The relay loads the new rows, and proves that they are replicated.
 //! 3. It posts each message through the gateway to the destination service, with the message's ID as `Idempotency-Key`.
 //! 4. A 2xx response settles the message. After 400, 413 or 422, the message waits for an operator. Other failures are
@@ -21,6 +21,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use bytes::Bytes;
 use dujiang_api::application::features::JobSpec;
 use dujiang_outbox::{
     Attempt, Backend, Envelope, JOBS, LAST_POSITION, Queues, RelayError, Settings,
@@ -126,7 +127,7 @@ struct Shared<'a> {
     context: &'a Context,
     upstream: Option<&'a Upstream>,
     stopping: watch::Receiver<bool>,
-    /// Changes after the program's commits, any of which may have written a message.
+    /// Changes after the program's transactions, any of which may have written a message.
     commits: watch::Sender<()>,
 }
 
@@ -239,11 +240,8 @@ impl Backend for UnitRelay<'_> {
     fn checkpoint(&self, request: String) -> BoxFuture<'_, Result<String, Fatal>> {
         // The checkpoint proves its own commit. Otherwise a reader that sees this commit would also wait for the next
         // checkpoint.
-        let sql = format!(
-            "BEGIN; SELECT outbox.checkpoint({}); COMMIT; SELECT dujiang.after_commit()",
-            escape_literal(&request)
-        );
-        Box::pin(async move { self.scalar(&sql).await })
+        let sql = format!("SELECT outbox.checkpoint({})", escape_literal(&request));
+        Box::pin(async move { Ok(first_value(&self.session.lock().await.commit(&sql).await?)) })
     }
 
     fn replicate(&self) -> BoxFuture<'_, Result<(), Fatal>> {
@@ -276,13 +274,15 @@ impl Backend for UnitRelay<'_> {
     }
 }
 
+/// The first column of the first row as text. The string is empty if there is no row, or if the value is NULL.
+fn first_value(rows: &[Vec<Bytes>]) -> String {
+    let value = rows.first().and_then(|row| row.first());
+    value.map_or_default(|bytes| String::from_utf8_lossy(bytes).into_owned())
+}
+
 impl UnitRelay<'_> {
-    /// Runs `sql` in the relay's session, and returns the first column of the first row as text. The string is empty if
-    /// there is no row, or if the value is NULL.
     async fn scalar(&self, sql: &str) -> Result<String, Fatal> {
-        let rows = self.session.lock().await.query(sql).await?;
-        let value = rows.first().and_then(|row| row.first());
-        Ok(value.map_or_default(|bytes| String::from_utf8_lossy(bytes).into_owned()))
+        Ok(first_value(&self.session.lock().await.query(sql).await?))
     }
 
     /// Adds an outbox message for each of the application's jobs whenever the job is due. Runs until an error occurs.

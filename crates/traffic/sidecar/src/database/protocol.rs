@@ -10,8 +10,6 @@ pub(super) const STATUS_IDLE: &[u8] = b"I";
 
 /// The type bytes of the PostgreSQL protocol messages that a client sends to the server.
 pub(super) mod frontend {
-    pub(crate) const BIND: u8 = b'B';
-    pub(crate) const CLOSE: u8 = b'C';
     pub(crate) const COPY_DATA: u8 = b'd';
     pub(crate) const COPY_DONE: u8 = b'c';
     pub(crate) const COPY_FAIL: u8 = b'f';

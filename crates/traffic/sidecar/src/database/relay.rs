@@ -1,22 +1,25 @@
 //! Relays messages between a client and its server session, until the client leaves or the unit moves.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use dujiang_service::clock::boottime_ms;
+use dujiang_types::read_lease;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::barrier::Barrier;
-use super::cancellation::CancelTargets;
-use super::forecast::Forecast;
-use super::proof::Proof;
+use super::cancellation::Registration;
 use super::protocol::{backend, frontend, sqlstate};
+use super::responses::Responses;
 use super::server::{Primary, ServerSession};
 use super::session_state::{ObservedState, not_restored};
-use super::wire::{Fatal, Message, fill};
+use super::tracker::Tracker;
+use super::wire::{Fatal, HEADER_BYTES, Message, fill, first_message};
 use crate::context::Routes;
 
 /// The backpressure limit: reading from one side pauses while this many bytes wait to be written to the other side.
@@ -28,10 +31,9 @@ pub(super) struct ClientSession {
     pub(super) stream: TcpStream,
     /// The bytes received from the client that have not been forwarded to the server yet.
     pub(super) received: BytesMut,
-    /// Complete messages that are ready to be written to the client, because they are proven or need no proof.
+    /// Complete messages that are ready to be written to the client.
     pub(super) sendable: BytesMut,
     pub(super) state: ObservedState,
-    pub(super) forecast: Forecast,
 }
 
 /// Why the sidecar has stopped relaying between a database client and its server session without an error: the client
@@ -51,27 +53,33 @@ pub(super) async fn relay(
     client: &mut ClientSession,
     server: &mut ServerSession,
     barrier: &Arc<Barrier>,
-    cancel_targets: &CancelTargets,
+    registration: &Registration<'_>,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
-    let mut proof = Proof::new(server.checks, barrier.snapshot.clone());
+    let mut tracker = Tracker::default();
+    let mut responses = Responses::default();
+    let mut stalled = pin!(stalled_after_cancel(barrier, registration));
     let mut requests = BytesMut::new();
     let mut needs_flush = false;
     let mut has_terminated = false;
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
-        proof.has_lease = barrier.snapshot.lease().covers(boottime_ms());
-        while let Some(message) = Message::take(&mut server.buffer)? {
-            check_response(&message, &proof, &client.state)?;
-            proof.on_response(&message, &mut client.sendable);
+        while let Some(message) = first_message(&server.buffer[responses.bytes..])? {
+            let (kind, body) = (message[0], &message[HEADER_BYTES..]);
+            if kind == backend::ERROR_RESPONSE {
+                check_error(body, &tracker, &responses, &client.state)?;
+            }
+            responses.push(message, tracker.on_response(kind, body));
         }
-        if std::mem::take(&mut proof.has_new_commits) {
-            barrier.context.commits.notify_one();
-        }
-        if !proof.advance(&mut requests, &mut client.sendable) {
-            Box::pin(wait_for_barrier(barrier, routes)).await?;
-            proof.release(&mut client.sendable);
+        if responses.are_ready(&tracker) {
+            if responses.implies_commit {
+                if !(server.hides_commits && barrier.has_lease()) {
+                    Box::pin(wait_for_barrier(barrier, routes)).await?;
+                }
+                barrier.context.commits.notify_one();
+            }
+            responses.release(&mut server.buffer, &mut client.sendable);
         }
 
         let (is_moving, has_ended) = {
@@ -84,35 +92,36 @@ pub(super) async fn relay(
             )
         };
         if has_ended {
-            return Err(lost(proof.tracker.is_quiet(), FAILED_OVER));
+            return Err(lost(tracker.is_quiet(), FAILED_OVER));
         }
         while client
             .received
             .first()
-            .is_some_and(|kind| !is_moving || proof.tracker.is_needed(*kind))
+            .is_some_and(|kind| !is_moving || tracker.is_needed(*kind))
         {
             let Some(message) = Message::take(&mut client.received)? else {
                 break;
             };
             has_terminated |= message.kind() == frontend::TERMINATE;
-            if has_terminated && proof.tracker.is_quiet() {
+            if has_terminated && tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
 
             client.state.on_request(&message);
 
-            let message = cancel_targets
-                .translate(&message, barrier.primary.location.address)
-                .unwrap_or(message);
-            if proof.tracker.is_quiet() {
+            if tracker.is_quiet() {
                 barrier.keep_lease();
-                proof.avoids_barrier = barrier.is_renewing() && proof.has_lease;
             }
-            proof.on_request(&message, &mut client.forecast, &mut requests);
+            tracker.on_request(message.kind());
+
+            let translated = registration
+                .targets
+                .translate(&message, barrier.primary.location.address);
+            requests.extend_from_slice(&translated.unwrap_or(message).0);
         }
 
         needs_flush |= !requests.is_empty();
-        if is_moving && proof.tracker.is_idle() && !needs_flush && client.sendable.is_empty() {
+        if is_moving && tracker.is_idle() && !needs_flush && client.sendable.is_empty() {
             return Ok(End::Released);
         }
 
@@ -120,8 +129,8 @@ pub(super) async fn relay(
             && client
                 .received
                 .first()
-                .is_some_and(|kind| !proof.tracker.is_needed(*kind));
-        let server_failed = |error: io::Error| lost(proof.tracker.is_quiet(), &error.to_string());
+                .is_some_and(|kind| !tracker.is_needed(*kind));
+        let server_failed = |error: io::Error| lost(tracker.is_quiet(), &error.to_string());
         tokio::select! {
             biased;
             result = to_client.write_buf(&mut client.sendable), if !client.sendable.is_empty() => {
@@ -131,7 +140,7 @@ pub(super) async fn relay(
             }
             result = write_some(&mut to_server, &mut requests), if needs_flush => needs_flush = result.map_err(server_failed)?,
             result = fill(&mut from_server, &mut server.buffer), if client.sendable.len() < BUFFERED_BYTES_MAX => {
-                if result.is_err() && has_terminated && !proof.is_holding() && client.sendable.is_empty() {
+                if result.is_err() && has_terminated && !responses.implies_commit && client.sendable.is_empty() {
                     return Ok(End::Disconnected);
                 }
                 result.map_err(server_failed)?;
@@ -142,6 +151,22 @@ pub(super) async fn relay(
                 }
             }
             Ok(()) = routes.changed() => {}
+            cause = &mut stalled => return Err(lost(tracker.is_quiet(), &cause.message)),
+        }
+    }
+}
+
+/// Resolves if commits are blocked after the client has cancelled a statement. PostgreSQL cannot cancel a commit that
+/// waits for a standby, and the client must not wait forever.
+async fn stalled_after_cancel(barrier: &Arc<Barrier>, registration: &Registration<'_>) -> Fatal {
+    loop {
+        registration.cancelled().await;
+        sleep(Duration::from_millis(read_lease::DURATION_MS)).await;
+
+        // The relay does not poll this future while it waits for the barrier itself.
+        let barrier = Arc::clone(barrier);
+        if let Ok(Err(cause)) = tokio::spawn(async move { barrier.wait().await }).await {
+            return cause;
         }
     }
 }
@@ -157,22 +182,18 @@ async fn wait_for_barrier(
     }
 }
 
-/// Checks whether a message from PostgreSQL must end the client's session, and if so returns the error for the client.
-/// That is the case for a fatal error, an unexpected `COPY`, or the use of session state that a move has lost. The
-/// error reports an unknown outcome if something may have been committed.
-fn check_response(message: &Message, proof: &Proof, state: &ObservedState) -> Result<(), Fatal> {
-    if message.kind() == backend::COPY_IN_RESPONSE && proof.tracker.next_check().is_some() {
-        return Err(unknown_outcome(
-            "a prepared statement has unexpectedly started a COPY",
-        ));
-    }
-    if message.kind() != backend::ERROR_RESPONSE {
-        return Ok(());
-    }
-
-    let cause = Fatal::decode(message.body());
-    if is_fatal(message.body()) {
-        return Err(if proof.tracker.is_quiet() && !proof.is_holding() {
+/// Checks whether the body of an `ErrorResponse` must end the client's session, and if so returns the error for the
+/// client. That is the case for a fatal error, or the use of session state that a move has lost. The error reports an
+/// unknown outcome if something may have been committed.
+fn check_error(
+    error: &[u8],
+    tracker: &Tracker,
+    earlier: &Responses,
+    state: &ObservedState,
+) -> Result<(), Fatal> {
+    let cause = Fatal::decode(error);
+    if is_fatal(error) {
+        return Err(if tracker.is_quiet() && !earlier.implies_commit {
             cause
         } else {
             unknown_outcome(&cause.message)
@@ -180,10 +201,7 @@ fn check_response(message: &Message, proof: &Proof, state: &ObservedState) -> Re
     }
 
     // Closing must not hide a commit, in which case the client gets the server's own error.
-    if state.is_caused_by_move(message.body())
-        && !proof.is_holding()
-        && !proof.tracker.has_queued_requests()
-    {
+    if state.is_caused_by_move(error) && !earlier.implies_commit && !tracker.has_queued_requests() {
         return Err(not_restored(&cause.message));
     }
 

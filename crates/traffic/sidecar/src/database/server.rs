@@ -16,12 +16,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use super::proof::CheckSettings;
 use super::protocol::{ENCRYPTION_ACCEPTED, authentication, backend, frontend, sqlstate};
 use super::wire::{Fatal, Message, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid};
 use crate::context::{Context, Routes};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// SQL expression: whether the commit module is loaded and in force. Any session can invent a parameter with that name,
+/// which then has the flag `NO_SHOW_ALL`.
+const HIDES_COMMITS: &str = "(pg_catalog.current_setting('dujiang.pin_sync_set', true) OPERATOR(pg_catalog.=) 'on'
+    AND 'NO_SHOW_ALL' OPERATOR(pg_catalog.<>) ALL (pg_catalog.pg_settings_get_flags('dujiang.pin_sync_set'))) IS TRUE";
 
 /// A unit's primary in one epoch. An epoch's primary starts only once, so this identifies a server process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +68,8 @@ pub(super) struct ServerSession {
     /// Whether the session was opened after the agent began to drain the primary. The agent may not wait for such a
     /// session, so the session must not be used.
     pub(super) is_late: bool,
-    pub(super) checks: CheckSettings,
+    /// Whether the primary has the commit module, and so shows only replicated commits of the application.
+    pub(super) hides_commits: bool,
 }
 
 impl ServerSession {
@@ -132,29 +136,24 @@ impl ServerSession {
     }
 
     async fn enter(&mut self, primary: &Primary) -> Result<(), Fatal> {
-        // The fence insists on `synchronous_commit`. The client may still choose any value, because the proof does not rely on it.
+        // The fence insists on `synchronous_commit`, although the client may choose any value. Without the commit module,
+        // the barrier must be able to find the session's commits.
         let sql = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SELECT dujiang.enter({}, '{}');
-             SELECT dujiang.track_commits();
-             SELECT 'dujiang.replicated_snapshot'::pg_catalog.regproc::pg_catalog.oid,
-                pg_catalog.current_setting('default_transaction_deferrable'),
-                EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
+             SELECT dujiang.track_commits() WHERE NOT {HIDES_COMMITS};
+             SELECT {HIDES_COMMITS}, EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
                 WHERE application_name = '{DRAIN_SESSION_NAME}' AND usesysid = pg_catalog.to_regrole('{AGENT_DATABASE_ROLE}')); COMMIT",
             primary.epoch,
             multirange(&primary.location.slots)
         );
 
         let rows = self.query(sql).await?;
-        let Some([function, deferrable, is_late]) = rows.last().map(Vec::as_slice) else {
+        let Some([hides_commits, is_late]) = rows.last().map(Vec::as_slice) else {
             return Err(invalid("the fence returned no row").into());
         };
 
         self.is_late = is_late == "t";
-        self.checks = CheckSettings {
-            function: parse(function)?,
-            is_local: primary.is_local,
-            may_defer: deferrable == "on",
-        };
+        self.hides_commits = hides_commits == "t";
         Ok(())
     }
 
@@ -179,7 +178,7 @@ impl ServerSession {
             parameters: Vec::new(),
             key: Bytes::new(),
             is_late: false,
-            checks: CheckSettings::default(),
+            hides_commits: false,
         })
     }
 
@@ -240,7 +239,7 @@ impl ServerSession {
         Ok(rows)
     }
 
-    /// Sends messages that end with one `Query`, `Sync` or `FunctionCall`, and returns the resulting rows. A warning
+    /// Sends messages that end with one `Query` or `Sync`, and returns the resulting rows. A warning
     /// counts as an error, because PostgreSQL reports a commit that was not replicated with a warning.
     pub(super) async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
         self.send(messages).await?;
@@ -249,7 +248,6 @@ impl ServerSession {
             let message = Message::read(&mut self.stream, &mut self.buffer).await?;
             match message.kind() {
                 backend::DATA_ROW => rows.push(message.columns()),
-                backend::FUNCTION_CALL_RESPONSE => rows.push(vec![message.function_result()]),
                 backend::ERROR_RESPONSE => return Err(Fatal::decode(message.body())),
                 backend::NOTICE_RESPONSE
                     if Fatal::decode(message.body())

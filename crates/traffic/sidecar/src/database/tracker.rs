@@ -5,24 +5,15 @@ use std::collections::VecDeque;
 
 use super::protocol::{STATUS_IDLE, backend, frontend};
 
-/// An outstanding request to PostgreSQL that the server will complete with `ReadyForQuery`: either the client's own, or
-/// a replication check that the sidecar has inserted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Request {
-    /// A request that the database client has sent, with its message type: `Query`, `Sync` or `FunctionCall`.
-    Client(u8),
-    /// A request that the sidecar has inserted into the client's session, to check that the visible commits are
-    /// replicated.
-    Check,
-}
-
 /// Follows the PostgreSQL protocol messages of one session. It tells the sidecar when the session is between
-/// transactions, and which responses imply a commit and must therefore wait for a replication proof.
+/// transactions, and which responses imply a commit and therefore need the read lease.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Tracker {
-    /// The requests that were sent to PostgreSQL and whose `ReadyForQuery` has not arrived yet, oldest first.
-    awaiting: VecDeque<Request>,
+    /// The types of the requests whose `ReadyForQuery` has not arrived yet, oldest first: `Query`, `Sync` or `FunctionCall`.
+    awaiting: VecDeque<u8>,
+    /// Whether the client has sent `Flush` since the session was last quiet, to get results before the end of a request.
+    is_flushed: bool,
     /// Whether extended-query messages were sent since the last `Sync`.
     is_unsynced: bool,
     /// Whether the last `ReadyForQuery` reported an open transaction.
@@ -35,10 +26,9 @@ pub(super) struct Tracker {
     /// Whether the server waits for the client to end a `COPY`.
     is_copying: bool,
     /// Whether a running `COPY` is assumed to have consumed a `Sync`. The assumption is wrong if the `COPY` fails
-    /// before reading the `Sync`, so the sidecar inserts no replication check into the session while this is true.
+    /// before reading the `Sync`.
     has_ignored_sync: bool,
-    /// Whether the server may have skipped a request, so that `awaiting` can be wrong from then on. The sidecar then
-    /// inserts no further replication check into the session.
+    /// Whether the server may have skipped a request, so that `awaiting` can be wrong from then on.
     is_ambiguous: bool,
 }
 
@@ -52,36 +42,21 @@ impl Tracker {
     /// Whether the client has sent further requests behind the current request. The server runs them even if the
     /// current request fails.
     pub(super) fn has_queued_requests(&self) -> bool {
-        let requests = self
-            .awaiting
-            .iter()
-            .filter(|request| matches!(request, Request::Client(_)));
-        requests.count() + usize::from(self.is_unsynced) > 1
+        self.awaiting.len() + usize::from(self.is_unsynced) > 1
     }
 
-    /// Whether responses can still be matched with their requests. Only then can the responses to a check be
-    /// distinguished from the responses for the client.
-    pub(super) fn is_reliable(&self) -> bool {
+    /// Whether responses can still be matched with their requests.
+    fn is_reliable(&self) -> bool {
         !self.is_ambiguous && !self.has_ignored_sync
     }
 
-    /// Whether the oldest outstanding request is a replication check, so that the next responses belong to the sidecar.
-    pub(super) fn is_check_running(&self) -> bool {
-        self.awaiting.front() == Some(&Request::Check)
-    }
-
-    /// Whether a replication check will soon prove the held responses: true if a check is running, or comes right after
-    /// the running request.
-    pub(super) fn is_check_due(&self) -> bool {
-        self.next_check().is_some_and(|position| position <= 1)
-    }
-
-    /// The number of outstanding client requests before the first outstanding replication check; `None` if no check is
-    /// outstanding.
-    pub(super) fn next_check(&self) -> Option<usize> {
-        self.awaiting
-            .iter()
-            .position(|request| *request == Request::Check)
+    /// Whether the server will reach the `Sync` of the running request without the client, which has not asked for
+    /// earlier results either.
+    pub(super) fn is_sync_due(&self) -> bool {
+        self.awaiting.front() == Some(&frontend::SYNC)
+            && self.is_reliable()
+            && !self.is_flushed
+            && !self.is_copying
     }
 
     /// Whether the session is between transactions with no request outstanding, so that it can be closed, as for a
@@ -100,10 +75,6 @@ impl Tracker {
             || self.awaiting.is_empty() && self.in_transaction
     }
 
-    pub(super) fn on_check(&mut self) {
-        self.awaiting.push_back(Request::Check);
-    }
-
     /// Updates the session's protocol state for a client message of type `kind` that is sent to the server, such as by
     /// noting that a `ReadyForQuery` is now expected.
     pub(super) fn on_request(&mut self, kind: u8) {
@@ -111,14 +82,15 @@ impl Tracker {
             frontend::QUERY | frontend::SYNC | frontend::FUNCTION_CALL => {
                 // After an error in an extended query, the server skips everything up to a Sync.
                 self.is_ambiguous |= self.is_copying || self.is_unsynced && kind != frontend::SYNC;
-                self.awaiting.push_back(Request::Client(kind));
+                self.awaiting.push_back(kind);
                 self.is_unsynced = false;
             }
             frontend::COPY_DONE | frontend::COPY_FAIL => {
                 self.is_ambiguous |= !self.is_copying && !self.is_quiet();
                 self.is_copying = false;
             }
-            frontend::COPY_DATA | frontend::FLUSH => {}
+            frontend::FLUSH => self.is_flushed = true,
+            frontend::COPY_DATA => {}
             _ => self.is_unsynced = true,
         }
     }
@@ -134,6 +106,7 @@ impl Tracker {
             }
             backend::READY_FOR_QUERY => {
                 self.awaiting.pop_front();
+                self.is_flushed &= !self.is_quiet();
                 self.in_transaction = body != STATUS_IDLE;
                 self.in_block = self.in_transaction;
                 self.is_copying = false;
@@ -144,7 +117,7 @@ impl Tracker {
                 self.is_copying = true;
 
                 // The server ignores a Sync that was sent with the COPY command.
-                if self.awaiting.front() == Some(&Request::Client(frontend::SYNC)) {
+                if self.awaiting.front() == Some(&frontend::SYNC) {
                     self.awaiting.pop_front();
                     self.is_unsynced = true;
                     self.has_ignored_sync = true;
@@ -165,7 +138,7 @@ impl Tracker {
         self.has_ignored_sync = false;
         match tag {
             b"BEGIN\0" | b"START TRANSACTION\0" => self.in_block = true,
-            // ROLLBACK TO SAVEPOINT has this tag too, which at worst costs a needless proof.
+            // ROLLBACK TO SAVEPOINT has this tag too, which at worst needs the lease without a reason.
             b"COMMIT\0" | b"ROLLBACK\0" => self.in_block = false,
             _ => {}
         }

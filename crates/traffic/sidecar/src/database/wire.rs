@@ -14,7 +14,7 @@ const READ_BYTES: usize = 8 << 10;
 
 const LENGTH_BYTES: usize = 4;
 /// The size of a message header: one type byte and a four-byte length. The length counts itself but not the type.
-const HEADER_BYTES: usize = 1 + LENGTH_BYTES;
+pub(super) const HEADER_BYTES: usize = 1 + LENGTH_BYTES;
 const COLUMN_COUNT_BYTES: usize = 2;
 /// The value of a column's length field that marks the column as NULL in a PostgreSQL `DataRow` message: -1 as an
 /// unsigned integer.
@@ -93,21 +93,10 @@ impl Message {
         &self.0[HEADER_BYTES..]
     }
 
-    /// Removes the first PostgreSQL protocol message from `buffer`, and returns it; `None` if it has not arrived
-    /// completely. Fails if its length is invalid or exceeds 64 MiB.
+    /// Removes the first PostgreSQL protocol message from `buffer`, and returns it, as [`first_message`] does.
     pub(super) fn take(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
-        let Some(length) = buffer.get(1..).and_then(integer) else {
-            return Ok(None);
-        };
-
-        if !(LENGTH_BYTES..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
-            return Err(invalid(
-                "a message has an invalid length, or exceeds 64 MiB",
-            ));
-        }
-
-        Ok((buffer.len() > length as usize)
-            .then(|| Self(buffer.split_to(length as usize + 1).freeze())))
+        let size = first_message(buffer)?.map(<[u8]>::len);
+        Ok(size.map(|size| Self(buffer.split_to(size).freeze())))
     }
 
     /// Returns the next PostgreSQL protocol message from `buffer`, and first reads from `stream` until the message is
@@ -122,13 +111,6 @@ impl Message {
             }
             fill(stream, buffer).await?;
         }
-    }
-
-    /// The function's return value in this message, which must be a PostgreSQL `FunctionCallResponse`. NULL gives empty
-    /// bytes.
-    pub(super) fn function_result(&self) -> Bytes {
-        self.0
-            .slice(self.0.len().min(HEADER_BYTES + LENGTH_BYTES)..)
     }
 
     /// Splits this message, which must be a PostgreSQL `DataRow` in text format, into the values of its columns. NULL
@@ -151,6 +133,22 @@ impl Message {
 
         columns
     }
+}
+
+/// The protocol message at the start of `bytes`; `None` if it has not arrived completely. Fails if its length is invalid
+/// or exceeds 64 MiB.
+pub(super) fn first_message(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
+    let Some(length) = bytes.get(1..).and_then(integer) else {
+        return Ok(None);
+    };
+
+    if !(LENGTH_BYTES..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
+        return Err(invalid(
+            "a message has an invalid length, or exceeds 64 MiB",
+        ));
+    }
+
+    Ok(bytes.get(..=length as usize))
 }
 
 pub(super) fn invalid(reason: &str) -> io::Error {

@@ -454,7 +454,7 @@ async fn processes_survive_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full: whole-platform scenario"]
+#[ignore = "full: needs root"]
 async fn database_endpoint_behaves_as_postgresql() {
     run_suite(&empty_platform().await, "Postgres", None);
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::database::protocol::sqlstate;
-use crate::database::server::{ServerSession, parse};
+use crate::database::server::ServerSession;
 use crate::database::snapshot::ProvenSnapshot;
 use crate::database::wire::{Fatal, PROTOCOL_VERSION, frame, invalid};
 
@@ -41,20 +41,15 @@ const SETTINGS: [[&str; 2]; 6] = [
 /// the same run of the same server as their rows.
 pub(super) struct Prover {
     session: tokio::sync::Mutex<Option<Box<ServerSession>>>,
-    function: u32,
     snapshot: ProvenSnapshot,
 }
 
 impl Prover {
-    async fn new(mut session: Box<ServerSession>) -> Result<Self, Fatal> {
-        let sql = "SELECT 'dujiang.replicated_snapshot'::pg_catalog.regproc::pg_catalog.oid, dujiang.track_commits()";
-        let function = parse(&value(&mut session, sql).await?)?;
-
-        Ok(Self {
+    fn new(session: Box<ServerSession>) -> Self {
+        Self {
             session: Some(session).into(),
-            function,
             snapshot: ProvenSnapshot::default(),
-        })
+        }
     }
 
     /// Returns once every commit that was visible before this call is replicated. After a failure, all calls fail.
@@ -64,11 +59,8 @@ impl Prover {
             .take()
             .ok_or_else(|| io::Error::other("the connection was closed"))?;
 
-        let call = self.snapshot.check(self.function);
-        let rows = timeout(QUERY_TIMEOUT, session.exchange(&call)).await;
-        let result = rows.map_err(io::Error::from)??.concat().pop();
-        self.snapshot
-            .advance(&result.ok_or_else(|| invalid("the check returned no snapshot"))?);
+        let advanced = timeout(QUERY_TIMEOUT, self.snapshot.advance(&mut session)).await;
+        advanced.map_err(io::Error::from)??;
 
         *slot = Some(session);
         Ok(())
@@ -144,7 +136,7 @@ impl Provers {
         {
             prover
         } else {
-            let prover = Arc::new(Prover::new(log_in(context, feed, replica, b"").await?).await?);
+            let prover = Arc::new(Prover::new(log_in(context, feed, replica, b"").await?));
             let mut provers = lock(&self.0);
             provers.retain(|_, prover| prover.strong_count() > 0);
             provers.insert(key, Arc::downgrade(&prover));
