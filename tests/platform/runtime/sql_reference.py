@@ -29,6 +29,7 @@ PROVISIONING = [
     "CREATE ROLE app LOGIN",
     "CREATE ROLE clerk ROLE app",
     "CREATE DATABASE app OWNER app TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'zh-CN'",
+    "ALTER DATABASE app SET statement_timeout = '6h'",
 ]
 
 
