@@ -93,7 +93,13 @@ impl Server {
             }
         }
 
-        drop((self, drain));
+        // A gateway that has got its 101 may already have sent requests, which must be refused and not cut off.
+        self.0.close();
+        while let Some(upgrade) = self.0.recv().await {
+            connections.spawn(serve_upgraded(upgrade, router.clone(), drain.subscribe()));
+        }
+
+        drop(drain);
         let drained = async { while connections.join_next().await.is_some() {} };
         let _ = timeout(drain_timeout, drained).await;
     }

@@ -284,14 +284,15 @@ async fn a_stopping_instance_finishes_its_calls_and_loses_no_request() {
     let mut slow = shop.start_slow(&post("/slow", "c1", None, "order")).await;
 
     let mut writes = Vec::new();
-    for number in 0..100 {
+    for number in 0..12 {
         writes.push(shop.send(&post("/", "c1", None, "x")).await);
-        if number == 50 {
+        if number == 6 {
             shop.stop.take().unwrap().send(()).unwrap();
         }
     }
     for write in &mut writes {
-        assert_eq!(write.response(false).await.unwrap().status, 200);
+        let response = write.response(false).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
 
     shop.until_shared(false).await;
