@@ -135,7 +135,11 @@ pub(crate) async fn enter(
         unit.wake.notify_one();
     }
 
-    let log = tracing::info_span!("request", trace = trace(request.headers()), unit = unit.name().as_str());
+    let log = tracing::info_span!(
+        "request",
+        trace = trace(request.headers()),
+        unit = unit.name().as_str()
+    );
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
     if let Some(claims) = claims {
