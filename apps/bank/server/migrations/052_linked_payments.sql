@@ -4,8 +4,6 @@ SET LOCAL lock_timeout = '500ms';
 
 -- The server links the payments whose first entry has a higher number. Null until `dujiang-bank convert` sets it.
 ALTER TABLE ledger_format ADD linked_after bigint;
--- A new database gets all migrations in one transaction. An earlier release may still serve any other database.
-UPDATE ledger_format SET linked_after = 0 WHERE NOT EXISTS (SELECT FROM dujiang_migrations WHERE applied_at <> now());
 
 -- The payments at which a reader can enter an account's chain, besides the newest payment.
 CREATE TABLE chain_anchors (
