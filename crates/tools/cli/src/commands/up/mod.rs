@@ -218,7 +218,7 @@ async fn serve(
                     ));
                 }
 
-                // A new demonstration books weeks of payments, which would take the CPU from the starting applications.
+                // A new demonstration creates weeks of data, which would take the CPU from the starting applications.
                 let mut status = None;
                 if is_new {
                     status = verdict::settled(&platform.client, output).await;
