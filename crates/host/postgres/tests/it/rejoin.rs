@@ -138,10 +138,7 @@ async fn rewind_archives_diverged_wal() {
     a.replica.start().await.unwrap();
     a.position().await;
     // A diverged replica must not connect: its LSNs denote different records on the primary.
-    assert_eq!(
-        a.replica.follow(&b.upstream()).await.unwrap(),
-        WalCompatibility::Diverged
-    );
+    assert_eq!(a.try_follow(&b).await, WalCompatibility::Diverged);
     assert_eq!(a.replica.state().upstream, None);
     let Process::Primary { standbys, .. } = b.replica.observe().await.unwrap() else {
         panic!()
@@ -347,12 +344,9 @@ async fn invalidated_slot_requires_clone() {
 
     b.replica.start().await.unwrap();
     b.position().await;
+    assert_eq!(b.try_follow(&a).await, WalCompatibility::NeedsClone);
     assert_eq!(
-        b.replica.follow(&a.upstream()).await.unwrap(),
-        WalCompatibility::NeedsClone
-    );
-    assert_eq!(
-        b.replica.follow(&a.upstream()).await.unwrap(),
+        b.try_follow(&a).await,
         WalCompatibility::NeedsClone,
         "and again"
     );

@@ -158,15 +158,20 @@ impl Node {
         self.replica.promote(Epoch(epoch), set).await.unwrap();
     }
 
-    pub(crate) async fn follow(&self, primary: &Self) {
-        let compatibility = loop {
+    /// Asks the replica to follow `primary`, and returns whether their WAL is compatible.
+    pub(crate) async fn try_follow(&self, primary: &Self) -> WalCompatibility {
+        loop {
             self.position().await;
             match self.replica.follow(&primary.upstream()).await {
                 // The position is unknown again whenever replay wakes up. The agent retries as well.
                 Err(error) if error.to_string().contains("is not known yet") => {}
-                result => break result.unwrap(),
+                result => return result.unwrap(),
             }
-        };
+        }
+    }
+
+    pub(crate) async fn follow(&self, primary: &Self) {
+        let compatibility = self.try_follow(primary).await;
         assert_eq!(compatibility, WalCompatibility::Compatible);
 
         self.wait_for("streaming", |process| {

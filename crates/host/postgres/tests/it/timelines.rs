@@ -164,10 +164,7 @@ async fn abandoned_timeline_requires_clone() {
     assert_eq!(c.position().await, end, "the WAL is unchanged");
 
     let _lease = promote_async(&b, 3).await;
-    assert_eq!(
-        c.replica.follow(&b.upstream()).await.unwrap(),
-        WalCompatibility::NeedsClone
-    );
+    assert_eq!(c.try_follow(&b).await, WalCompatibility::NeedsClone);
     c.replica.copy_from(&b.upstream()).await.unwrap();
     c.replica.start().await.unwrap();
     c.follow(&b).await;
