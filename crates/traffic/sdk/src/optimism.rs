@@ -3,7 +3,7 @@
 //! A failed optimistic batch has done its work twice. Where other writers often touch the same rows, batches therefore
 //! lock again, and try optimism ever more rarely.
 
-/// The number of locking batches after a first failure. Each further failure doubles the number.
+/// The number of locking batches after a first failure. Each further failure more than doubles the number.
 const PAUSE_MIN: u32 = 4;
 const PAUSE_MAX: u32 = 512;
 
@@ -27,7 +27,7 @@ impl Optimism {
     }
 
     pub(crate) fn record_failure(&mut self) {
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.pause = (self.pause * 2 + PAUSE_MIN).min(PAUSE_MAX);
         self.remaining = self.pause;
     }
 }
