@@ -216,6 +216,41 @@ fn transfer_sql(payer: &str, payee: &str, changes: &Value) -> String {
     )
 }
 
+/// Statements that break a rule of linked payments, each with a part of its error. `deposit` is the payer's last payment,
+/// and `key` is a used idempotency key.
+fn invalid_links(
+    linked: impl Fn(Value) -> String,
+    deposit: i64,
+    key: &str,
+) -> Vec<(String, &'static str)> {
+    vec![
+        (linked(json!({"payee_link": null})), "plain payment"),
+        (linked(json!({"account_link": 0})), "does not match"),
+        (linked(json!({"payee_link": deposit})), "does not match"),
+        (linked(json!({"account_balance": 100})), "does not match"),
+        (
+            linked(json!({"amount_minor": 101, "account_balance": -1, "payee_balance": 101})),
+            "balance_not_below_limit",
+        ),
+        (linked(json!({"idempotency_key": key})), "postings_by_key"),
+        (
+            linked(json!({"booking_day": "2026-01-04", "value_day": "2026-01-04"})),
+            "does not match",
+        ),
+        (
+            format!(
+                "UPDATE ledger_format SET linked_after = NULL; {}",
+                linked(json!({}))
+            ),
+            "converted ledger",
+        ),
+        (
+            "UPDATE postings SET account_link = 5".to_owned(),
+            "is rejected",
+        ),
+    ]
+}
+
 #[tokio::test]
 async fn schema_guards_inline_entries() {
     let world = World::new(1).await;
@@ -262,30 +297,6 @@ async fn schema_guards_inline_entries() {
             "plain payment",
         ),
         (transfer(json!({"last_entry": 1_002})), "plain payment"),
-        (linked(json!({"payee_link": null})), "plain payment"),
-        (linked(json!({"account_link": 0})), "does not match"),
-        (linked(json!({"payee_link": deposit})), "does not match"),
-        (linked(json!({"account_balance": 100})), "does not match"),
-        (
-            linked(json!({"amount_minor": 101, "account_balance": -1, "payee_balance": 101})),
-            "balance_not_below_limit",
-        ),
-        (linked(json!({"idempotency_key": key})), "postings_by_key"),
-        (
-            linked(json!({"booking_day": "2026-01-04", "value_day": "2026-01-04"})),
-            "does not match",
-        ),
-        (
-            format!(
-                "UPDATE ledger_format SET linked_after = NULL; {}",
-                linked(json!({}))
-            ),
-            "converted ledger",
-        ),
-        (
-            "UPDATE postings SET account_link = 5".to_owned(),
-            "is rejected",
-        ),
         (
             transfer(json!({"value_day": "2020-01-01"})),
             "plain payment",
@@ -319,7 +330,10 @@ async fn schema_guards_inline_entries() {
         ),
     ];
 
-    for (sql, expected) in cases {
+    for (sql, expected) in invalid_links(linked, deposit, &key)
+        .into_iter()
+        .chain(cases)
+    {
         let error = admin.batch_execute(&sql).await.expect_err(&sql);
         let message = error.as_db_error().unwrap().message();
         assert!(message.contains(expected), "{sql}: {message}");
