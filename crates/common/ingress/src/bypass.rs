@@ -15,17 +15,14 @@
 //! bypass. The download ends at 10:00:04, the gateway closes, and only then does the program get SIGTERM.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::{Duration, Instant};
 
+use dujiang_service::descriptors;
 use dujiang_types::{Epoch, UnitId};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, send, sendmsg,
-};
+use rustix::net::{SendFlags, send};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Interest};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -124,7 +121,7 @@ impl Borrower {
     ) -> io::Result<()> {
         let line = json_line(terms)?;
         let socket = OwnedFd::from(program.into_std()?);
-        let send = || send_with_socket(&self.0, &line, &socket);
+        let send = || descriptors::send(&self.0, &line, &[socket.as_fd()]);
         let sent = self.0.async_io(Interest::WRITABLE, send).await?;
         // With a copy of the socket here, the program would not see the gateway close.
         drop(socket);
@@ -168,7 +165,7 @@ impl Bypass {
         require_same_user(&control)?;
 
         let mut first = [0];
-        let receive = || receive_with_socket(&control, &mut first);
+        let receive = || descriptors::receive(&control, &mut first);
         let socket = control.async_io(Interest::READABLE, receive).await?;
         let socket = socket.ok_or(io::ErrorKind::ConnectionRefused)?;
 
@@ -235,33 +232,6 @@ impl Drop for Bypass {
             self.send_report(None);
         }
     }
-}
-
-fn send_with_socket(control: &UnixStream, bytes: &[u8], socket: &OwnedFd) -> io::Result<usize> {
-    let sockets = [socket.as_fd()];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    ancillary.push(SendAncillaryMessage::ScmRights(&sockets));
-
-    let bytes = [IoSlice::new(bytes)];
-    Ok(sendmsg(
-        control,
-        &bytes,
-        &mut ancillary,
-        SendFlags::NOSIGNAL,
-    )?)
-}
-
-fn receive_with_socket(control: &UnixStream, bytes: &mut [u8]) -> io::Result<Option<OwnedFd>> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let mut bytes = [IoSliceMut::new(bytes)];
-    recvmsg(control, &mut bytes, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
-
-    Ok(ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
-        _ => None,
-    }))
 }
 
 #[cfg(test)]

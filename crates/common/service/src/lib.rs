@@ -4,6 +4,7 @@
 pub mod build;
 pub mod clock;
 pub mod control_servers;
+pub mod descriptors;
 pub mod disk_space;
 pub mod eviction;
 pub mod files;

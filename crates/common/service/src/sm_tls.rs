@@ -8,8 +8,7 @@
 //! A thread keeps the helper running. It starts a new helper when the certificate file changes, and the old helper
 //! finishes its connections. If the new helper cannot start, the old helper stays.
 
-use std::io::{self, IoSlice, Read as _};
-use std::mem::MaybeUninit;
+use std::io::{self, Read as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net;
 use std::path::{Path, PathBuf};
@@ -18,12 +17,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{env, thread};
 
-use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
-};
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpStream, UnixStream};
 
+use crate::descriptors;
 use crate::files::{self, FileVersion};
 use crate::sync::lock;
 
@@ -128,14 +126,8 @@ impl Helper {
         })
     }
 
-    fn send(&self, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
-        let mut ancillary = SendAncillaryBuffer::new(&mut space);
-        ancillary.push(SendAncillaryMessage::ScmRights(descriptors));
-
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        rustix::net::sendmsg(&self.channel, &[IoSlice::new(&[0])], &mut ancillary, flags)?;
-        Ok(())
+    fn send(&self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        descriptors::send(&self.channel, &[0], sockets).map(drop)
     }
 }
 

@@ -3,8 +3,7 @@
 //! The program sends one [`Request`] on an abstract Unix socket, which exists only in its network namespace. The reply is an
 //! `errno`, with the socket as `SCM_RIGHTS` if that is zero. Outside a sandbox, [`listen`] and [`connect`] need no broker.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
@@ -14,10 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::{libc, setsockopt_impl, sockopt_impl};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
 use serde::{Deserialize, Serialize};
 use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
@@ -27,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::network::Network;
 use super::policy::read_policy;
+use crate::descriptors;
 
 /// The name of the environment variable that is set for a sandboxed program whose supervisor offers a socket broker.
 /// The program must then ask the broker for sockets on the host's network.
@@ -91,42 +87,17 @@ async fn request(request: Request) -> io::Result<OwnedFd> {
 /// broker's answer.
 fn receive_reply(stream: &UnixStream) -> io::Result<io::Result<OwnedFd>> {
     let mut errno = libc::ECONNRESET.to_be_bytes();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(
-        stream,
-        &mut [IoSliceMut::new(&mut errno)],
-        &mut control,
-        RecvFlags::CMSG_CLOEXEC,
-    )?;
-
-    let socket = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
-        _ => None,
-    });
+    let socket = descriptors::receive(stream, &mut errno)?;
     Ok(socket.ok_or_else(|| io::Error::from_raw_os_error(i32::from_be_bytes(errno))))
 }
 
 fn send_reply(stream: &UnixStream, reply: &io::Result<OwnedFd>) -> io::Result<()> {
     let socket = reply.as_ref().ok().map(OwnedFd::as_fd);
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-
     let errno = match reply {
-        Ok(_) => {
-            control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
-            0
-        }
+        Ok(_) => 0,
         Err(error) => error.raw_os_error().unwrap_or(libc::EIO),
     };
-
-    sendmsg(
-        stream,
-        &[IoSlice::new(&errno.to_be_bytes())],
-        &mut control,
-        SendFlags::NOSIGNAL,
-    )?;
-    Ok(())
+    descriptors::send(stream, &errno.to_be_bytes(), socket.as_slice()).map(drop)
 }
 
 /// Starts the socket broker on the current runtime. The broker hands sockets of the host's network to the sandboxed

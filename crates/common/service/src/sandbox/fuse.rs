@@ -7,16 +7,13 @@
 //! for one. In the engine's view, `fusermount` is therefore a script that returns the standard input.
 
 use std::fs::{self, File};
-use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
+use std::io;
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-
 use super::spec::{Mount, Spec};
-use crate::files;
+use crate::{descriptors, files};
 
 const FUSERMOUNT: &str = "/bin/fusermount";
 /// The path at which the engine sees this executable.
@@ -87,17 +84,5 @@ impl Fuse {
 
 /// Sends the standard input over the Unix socket that is the standard output, in the protocol of `fusermount`.
 pub fn pass_fuse_device() -> io::Result<()> {
-    let input = io::stdin();
-    let device = [input.as_fd()];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(&device));
-
-    sendmsg(
-        io::stdout(),
-        &[IoSlice::new(&[0])],
-        &mut control,
-        SendFlags::NOSIGNAL,
-    )?;
-    Ok(())
+    descriptors::send(io::stdout(), &[0], &[io::stdin().as_fd()]).map(drop)
 }
