@@ -77,8 +77,7 @@ impl Queue {
 
     /// Whether at least `count` messages are waiting, including the contents of parcels.
     fn has_waiting(&self, count: usize) -> bool {
-        let envelopes = self.batchable.iter().chain(&self.singles).take(count);
-        envelopes.map(Envelope::count).sum::<usize>() >= count
+        hold_at_least(self.batchable.iter().chain(&self.singles), count)
     }
 
     /// Queues a message unless the queue already holds its ID. Returns whether the message was added.
@@ -110,8 +109,7 @@ impl Queue {
     }
 
     fn has_full_batch(&self) -> bool {
-        let oldest = self.batchable.iter().take(BATCH_MESSAGES_MAX);
-        oldest.map(Envelope::count).sum::<usize>() >= BATCH_MESSAGES_MAX
+        hold_at_least(self.batchable.iter(), BATCH_MESSAGES_MAX)
     }
 
     fn take_batch(&mut self, now: Instant) -> Vec<Envelope> {
@@ -390,6 +388,11 @@ impl Queues {
         self.queued.notify_one();
         has_new
     }
+}
+
+/// Each envelope holds a message or more, so a long queue needs no full count.
+fn hold_at_least<'a>(envelopes: impl Iterator<Item = &'a Envelope>, messages: usize) -> bool {
+    envelopes.take(messages).map(Envelope::count).sum::<usize>() >= messages
 }
 
 fn deadline_after(time: SystemTime) -> u64 {
