@@ -39,24 +39,24 @@ DECLARE
 BEGIN
     INSERT INTO customers (customer, name) SELECT DISTINCT unnest(holders), 'Sample';
 
-    INSERT INTO accounts (account, customer, currency, limit_minor, balance_minor, member, branch, product, product_version, blocks,
-        opened_on, opening_event)
-    SELECT account, customer, 'CNY', 0, amount_minor, member, branch, product, product_version, blocks, today, NULL
-    FROM unnest(holders, numbers) WITH ORDINALITY AS added (customer, account, place)
-    JOIN templates ON number = (place - 1) / {ACCOUNTS_PER_CUSTOMER} % template_count;
-    GET DIAGNOSTICS opened = ROW_COUNT;
-
-    WITH deposits AS MATERIALIZED (
-        SELECT (id_prefix || lpad(to_hex(account::bigint), 15, '0'))::uuid AS posting, account, templates.*,
-            nextval('entry_number') AS first_entry, nextval('entry_number') AS last_entry
-        FROM unnest(numbers) WITH ORDINALITY AS added (account, place)
+    WITH added AS MATERIALIZED (
+        SELECT customer, account, templates.*, nextval('entry_number') AS first_entry, nextval('entry_number') AS last_entry
+        FROM unnest(holders, numbers) WITH ORDINALITY AS listed (customer, account, place)
         JOIN templates ON number = (place - 1) / {ACCOUNTS_PER_CUSTOMER} % template_count
+    ), deposits AS (
+        INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text,
+            booking_day, value_day, first_entry, last_entry, account_balance, account_gl, contra_gl, account_link)
+        SELECT (id_prefix || lpad(to_hex(account::bigint), 15, '0'))::uuid, 'deposit', 'completed', account, amount_minor, 'CNY', '',
+            today, today, first_entry, last_entry, amount_minor, account_gl, contra_gl, 0
+        FROM added
+    ), anchors AS (
+        INSERT INTO chain_anchors SELECT account, today, first_entry FROM added WHERE is_anchored(first_entry)
     )
-    INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text,
-        booking_day, value_day, first_entry, last_entry, account_balance, account_gl, contra_gl)
-    SELECT posting, 'deposit', 'completed', account, amount_minor, 'CNY', '',
-        today, today, first_entry, last_entry, amount_minor, account_gl, contra_gl
-    FROM deposits;
+    INSERT INTO accounts (account, customer, currency, limit_minor, balance_minor, member, branch, product, product_version, blocks,
+        opened_on, opening_event, last_payment, last_payment_on)
+    SELECT account, customer, 'CNY', 0, amount_minor, member, branch, product, product_version, blocks, today, NULL, first_entry, today
+    FROM added;
+    GET DIAGNOSTICS opened = ROW_COUNT;
 
     RETURN opened;
 END
