@@ -211,8 +211,8 @@ class Subject:
         return Result(rows, {"CLI": self.command("db", "import", APPLICATION, "--file", dump, "--replace", "--accept-locale")})
 
     def log_search(self) -> Result:
-        """Finds the oldest of a program's lines."""
-        lines = self.times(5_000)
+        """Finds the oldest of a program's lines. More than 36,000 of these lines at once would exceed the limit on output."""
+        lines = self.times(3_000)
         project = self.bank.directory / "talker"
         project.mkdir()
         text = "".join(f"order {uuid.uuid4()} is paid\n" for _ in range(lines))
