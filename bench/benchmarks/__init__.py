@@ -4,6 +4,7 @@ from functools import partial
 
 from ..comparison import at_least, at_most
 from ..harness import Benchmark, Size
+from ..systems import routed
 from ..systems.bank import BULK, SINGLE
 from . import cutovers, java, large_unit, ledger, many_units, services, traffic
 
@@ -87,6 +88,18 @@ EXPERIMENTS = {
         partial(ledger.regional_commit, SINGLE),
         at_least(0.85),
         Size(20_000),
+    ),
+    "mariadb-routed": Benchmark(
+        "Transactions per second of a MariaDB service, against Galera on routed hosts with WireGuard",
+        partial(services.mariadb_transactions, peer_network=partial(routed.hosts, 4, is_encrypted=True)),
+        at_least(1),
+        Size(100_000),
+    ),
+    "mariadb-routed-plain": Benchmark(
+        "Transactions per second of a MariaDB service, against Galera on routed hosts without encryption",
+        partial(services.mariadb_transactions, peer_network=partial(routed.hosts, 4, is_encrypted=False)),
+        at_least(1),
+        Size(100_000),
     ),
     "large-unit": Benchmark(
         "Single transfers per second in one unit whose data is four times its memory, against pgbench",

@@ -22,13 +22,13 @@ MEMBERS_READY_S = 240
 
 
 @contextlib.contextmanager
-def mariadb_transactions(size):
-    with Dujiang() as platform:
+def mariadb_transactions(size, peer_network=contextlib.nullcontext):
+    with Dujiang() as platform, peer_network() as hosts:
         deploy(platform, "mariadb")
         with _our_client(platform) as variables:
             galera.sysbench(variables, size.accounts, "prepare")
 
-        peer = galera.PlainCluster(platform.directory / "peer", galera.member_options(platform.data), SERVICE)
+        peer = galera.PlainCluster(platform.directory / "peer", galera.member_options(platform.data), SERVICE, hosts)
         with peer.running():
             galera.sysbench(peer.variables, size.accounts, "prepare")
 

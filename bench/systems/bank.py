@@ -15,7 +15,7 @@ from . import bulk_accounts, wait_until
 from .dujiang import LAUNCHERS, PATIENCE, Dujiang
 
 # The load generator's workloads, with the number of connections at which each reaches its peak.
-SINGLE = ("transfers", 510)
+SINGLE = ("transfers", 900)
 BULK = ("bulk", 6)
 BACKGROUND_S_MAX = 1800
 # The time that the clients of a background load get to connect.

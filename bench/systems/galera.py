@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 
-from . import self_signed, wait_until
+from . import routed, self_signed, wait_until
 
 NETWORK = "127.93.0."
 PASSWORD = "bench"
@@ -25,12 +25,18 @@ def member_options(data):
 
 
 class PlainCluster:
-    """A cluster with a member's `options`, with TLS, and without the lease of the writer. `variables` are those of a binding."""
+    """A cluster with a member's `options`, and without the lease of the writer. `variables` are those of a binding.
 
-    def __init__(self, directory, options, database):
+    By default, the cluster uses TLS on the loopback interface. With four `hosts` from `routed`, each server and the client have a host,
+    and use no TLS.
+    """
+
+    def __init__(self, directory, options, database, hosts=None):
         self.directory = directory
-        self.variables = {"MYSQL_HOST": f"{NETWORK}1", "MYSQL_USER": "bench", "MYSQL_PASSWORD": PASSWORD, "MYSQL_DATABASE": database,
-                          "TLS_DIRECTORY": directory}
+        *self._hosts, client = hosts or [[]] * 4
+        network = routed.NETWORK if hosts else NETWORK
+        self.variables = {"MYSQL_HOST": f"{network}1", "MYSQL_USER": "bench", "MYSQL_PASSWORD": PASSWORD, "MYSQL_DATABASE": database,
+                          "TLS_DIRECTORY": None if hosts else directory, "LAUNCHER": client}
         directory.mkdir()
         identity = self_signed(directory)
         for name in SYSBENCH_TLS_FILES:
@@ -39,45 +45,51 @@ class PlainCluster:
         self._homes = [directory / str(number) for number in (1, 2, 3)]
         for home in self._homes:
             home.mkdir()
-            (home / "my.cnf").write_text(_adapt(options, home, identity))
+            adapted = _adapt(options, home, network)
+            (home / "my.cnf").write_text(adapted if hosts else _with_tls(adapted, identity))
 
         # The other servers start from a copy of the first server's data, so that they need no state transfer.
         first, *others = self._homes
         install = ["mariadb-install-db", f"--defaults-file={first}/my.cnf", "--wsrep-on=OFF", "--skip-innodb-force-primary-key"]
         subprocess.run([*install, "--enforce-storage-engine="], check=True, capture_output=True)
-        with _server(first, "--wsrep-new-cluster"):
-            _sql(first, f"CREATE DATABASE {database}; GRANT ALL ON {database}.* TO bench IDENTIFIED BY '{PASSWORD}' REQUIRE SSL")
+        with _server(self._hosts[0], first, "--wsrep-new-cluster"):
+            requirement = "NONE" if hosts else "SSL"
+            _sql(first, f"CREATE DATABASE {database}; GRANT ALL ON {database}.* TO bench IDENTIFIED BY '{PASSWORD}' REQUIRE {requirement}")
         for home in others:
             shutil.copytree(first / "data", home / "data")
 
     @contextlib.contextmanager
     def running(self):
         """The context of a turn. The first server stops last, and may therefore found the cluster again."""
-        first, second, third = self._homes
-        with _server(first, "--wsrep-new-cluster"), _server(second), _server(third):
-            assert _sql(first, "SHOW STATUS LIKE 'wsrep_cluster_size'").split()[-1] == "3"
+        first, second, third = zip(self._hosts, self._homes)
+        with _server(*first, "--wsrep-new-cluster"), _server(*second), _server(*third):
+            assert _sql(self._homes[0], "SHOW STATUS LIKE 'wsrep_cluster_size'").split()[-1] == "3"
             yield
 
 
-def _adapt(options, home, identity):
+def _adapt(options, home, network):
     own_address = re.search(r"^bind_address=(.*)", options, re.M)[1]
     member_network = own_address.rpartition(".")[0] + "."
 
     options = re.sub(r"^(read_only|init_connect|user|password)=.*", "", options, flags=re.M)
     options = re.sub(r"=/(tmp|volume)\b", f"={home}", options)
-    options = re.sub(r"^(?!wsrep_cluster_address)(.*)", lambda line: line[1].replace(own_address, NETWORK + home.name), options, flags=re.M)
+    options = re.sub(r"^(?!wsrep_cluster_address)(.*)", lambda line: line[1].replace(own_address, network + home.name), options, flags=re.M)
+    return options.replace(member_network, network).replace("[mariadbd]", "[mariadbd]\nuser=root")
+
+
+def _with_tls(options, identity):
     tls = [f"ssl_{name}={identity}" for name in ("key", "cert", "ca")]
     options = options.replace('wsrep_provider_options="', 'wsrep_provider_options="socket.ssl=yes;' + "".join(f"socket.{option};" for option in tls))
-    return options.replace(member_network, NETWORK).replace("[mariadbd]", "\n".join(["[mariadbd]", "user=root", *tls]))
+    return options.replace("[mariadbd]", "\n".join(["[mariadbd]", *tls]))
 
 
 @contextlib.contextmanager
-def _server(home, *arguments):
+def _server(launcher, home, *arguments):
     def is_synced():
         with contextlib.suppress(subprocess.CalledProcessError):
             return "Synced" in _sql(home, "SHOW STATUS LIKE 'wsrep_local_state_comment'")
 
-    command = ["/usr/sbin/mariadbd", f"--defaults-file={home}/my.cnf", f"--log-error={home}/log", *arguments]
+    command = [*launcher, "/usr/sbin/mariadbd", f"--defaults-file={home}/my.cnf", f"--log-error={home}/log", *arguments]
     with subprocess.Popen(command, cwd=home) as process:
         try:
             wait_until(f"the server in {home} has joined its cluster", is_synced)
@@ -99,7 +111,7 @@ def sysbench(variables, rows, *arguments):
     if tls_directory:
         command.insert(2, "--mysql-ssl=on")
 
-    done = subprocess.run(command, cwd=tls_directory, capture_output=True, text=True)
+    done = subprocess.run([*variables.get("LAUNCHER", []), *command], cwd=tls_directory, capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"sysbench ended with {done.returncode}: {done.stderr}{done.stdout}")
     return done.stdout
