@@ -64,9 +64,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_RETRIES: u32 = 3;
 /// Session settings. `statement_timeout` does not cancel the wait for the sync set, because PostgreSQL
 /// disarms it before commit. Sequential scans are disabled because a plan cached for a small table is kept as
-/// the table grows.
+/// the table grows. A bitmap scan requests up to 32 pages at once, which suits an SSD.
 const SETTINGS: &str = "-c statement_timeout=5s -c lock_timeout=2s -c idle_in_transaction_session_timeout=10s \
-    -c enable_seqscan=off -c jit=off -c default_transaction_read_only=off \
+    -c enable_seqscan=off -c jit=off -c effective_io_concurrency=32 -c default_transaction_read_only=off \
     -c default_transaction_isolation=read\\ committed";
 
 /// The pool of database sessions to the local replica of one unit. Cheap to clone.

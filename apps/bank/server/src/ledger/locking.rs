@@ -16,12 +16,12 @@ use crate::common::rows::enum_from_text;
 use crate::policy::principal::Owner;
 
 /// Builds the query that reads accounts, and whose rows [`LockedAccount::from_row`] decodes. The arguments are an SQL
-/// condition for reading the holder's name, and the clauses that lock the rows.
+/// condition for reading the holder's name, and the query's last clauses.
 ///
 /// `ARRAY(SELECT unnest(...))` hides the array's length from the planner, which would otherwise replan short lists and
 /// scan the table for long lists. All batch statements use this form.
 macro_rules! accounts {
-    ($is_named:literal, $locking:literal) => {
+    ($is_named:literal, $last_clauses:literal) => {
         concat!(
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
@@ -32,7 +32,7 @@ macro_rules! accounts {
             $is_named,
             " THEN (SELECT name FROM customers WHERE customers.customer = accounts.customer) END AS holder
             FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ",
-            $locking
+            $last_clauses
         )
     };
 }
@@ -46,7 +46,11 @@ pub(crate) const LOCK_FOR_BATCH: &str = accounts!(
     "ORDER BY account FOR NO KEY UPDATE"
 );
 /// Like [`LOCK_FOR_BATCH`], but locks nothing.
-pub(crate) const READ_FOR_BATCH: &str = accounts!("account IN (SELECT unnest($2::text[]))", "");
+///
+/// The second condition matches no account. It makes the planner choose a bitmap scan, which requests the batch's pages
+/// from the disk together. An index scan would wait for one page after another.
+pub(crate) const READ_FOR_BATCH: &str =
+    accounts!("account IN (SELECT unnest($2::text[]))", "OR account < ''");
 /// Like [`LOCK_FOR_BATCH`], but skips the accounts that other transactions have locked.
 pub(crate) const TRY_LOCK_FOR_BATCH: &str = accounts!(
     "account IN (SELECT unnest($2::text[]))",
