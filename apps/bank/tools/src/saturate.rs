@@ -29,6 +29,9 @@ const BULK: usize = 1_000;
 /// contention benchmark. The amount is so large that no transfer lacks funds.
 const FUNDS_MINOR: i64 = 100_000_000_000_000;
 
+/// The size limit of a file of accounts, which is enough for 50 million numbers.
+const ACCOUNTS_MIB_MAX: u64 = 1_024;
+
 /// The arguments of the command `saturate`, a load generator for benchmarks that checks only response statuses.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -178,8 +181,8 @@ fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dy
     let mut ranges = Vec::new();
     for file in args.accounts.split(',') {
         let start = accounts.len();
-        let text =
-            dujiang_service::text_file::read(file).map_err(|error| format!("{file}: {error}"))?;
+        let text = dujiang_service::text_file::read_large(file, ACCOUNTS_MIB_MAX)
+            .map_err(|error| format!("{file}: {error}"))?;
         accounts.extend(text.split_whitespace().map(str::to_owned));
         if accounts.len() < start + 2 {
             return Err(format!("{file} has fewer than two accounts").into());
