@@ -181,12 +181,13 @@ pub(super) async fn fill(
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
     buffer.reserve(READ_BYTES);
-    match stream.read_buf(buffer).await? {
-        0 => Err(io::Error::new(
-            io::ErrorKind::UnexpectedEof,
-            "the connection was closed",
-        )),
-        _ => Ok(()),
+    let closed = || io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed");
+    match stream.read_buf(buffer).await {
+        Ok(0) => Err(closed()),
+        Ok(_) => Ok(()),
+        // Clients see this text. TLS describes a killed server in terms of its own protocol.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(closed()),
+        Err(error) => Err(error),
     }
 }
 
