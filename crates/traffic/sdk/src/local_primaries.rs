@@ -48,7 +48,8 @@ pub async fn local_primaries<A: Application>(
                     cause: failure.to_string(),
                 });
             }
-            Err(failure) => tracing::warn!(unit = %unit.name(), %failure, "skipping the unit"),
+            // The unit's home is elsewhere, and a standby usually accepts no connections.
+            Err(failure) => tracing::debug!(unit = %unit.name(), %failure, "skipping the unit"),
         }
     }
 

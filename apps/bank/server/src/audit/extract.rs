@@ -100,7 +100,7 @@ impl AuditExtract {
                     .all(is_present)
             {
                 return Err(Failure::internal(
-                    "the unit was split; wait for the cleanup, and connect to the homes of all its parts",
+                    "the unit was split; wait for the cleanup, and repeat --units, --secret and --identity for the home of each part",
                 ));
             }
 
