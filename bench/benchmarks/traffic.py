@@ -169,7 +169,7 @@ def sample_requests(url, seconds, directory):
 def create_environment(platform):
     tenant, project, environment = ENVIRONMENT.split("/")
     for kind, name, spec in [("Tenant", tenant, {}), ("Project", project, {}),
-                             ("Environment", environment, {"zone": "dev-test", "quota": {"cpu": 8, "memory_mib": 4096, "storage_gib": 16}})]:
+                             ("Environment", environment, {"zone": "dev-test", "quota": {"cpu": 8, "memory_mib": 4096, "storage_gib": 32}})]:
         document = {"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
         platform.run("apply", "-f", "-", "--scope", ENVIRONMENT, stdin=json.dumps(document))
 
