@@ -26,7 +26,7 @@ INIT = 'mount -t tmpfs tmpfs /dev/shm && mkdir -p "$TMPDIR" && "$@"; exit $?'
 
 
 def parse(arguments):
-    listing = "\n".join(f"  {name:22}{benchmark.measures}" for name, benchmark in RUNNABLE.items())
+    listing = "\n".join(f"  {name:20}{benchmark.measures}" for name, benchmark in RUNNABLE.items())
     epilog = f"benchmarks:\n{listing}\n\nDUJIANG_BUILT names the directory of the programs; the default is that of `make release`."
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("name", choices=RUNNABLE, metavar="BENCHMARK")

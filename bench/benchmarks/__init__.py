@@ -91,13 +91,7 @@ EXPERIMENTS = {
     ),
     "mariadb-routed": Benchmark(
         "Transactions per second of a MariaDB service, against Galera on routed hosts with WireGuard",
-        partial(services.mariadb_transactions, peer_network=partial(routed.hosts, 4, is_encrypted=True)),
-        at_least(1),
-        Size(100_000),
-    ),
-    "mariadb-routed-plain": Benchmark(
-        "Transactions per second of a MariaDB service, against Galera on routed hosts without encryption",
-        partial(services.mariadb_transactions, peer_network=partial(routed.hosts, 4, is_encrypted=False)),
+        partial(services.mariadb_transactions, peer_network=partial(routed.hosts, 4)),
         at_least(1),
         Size(100_000),
     ),

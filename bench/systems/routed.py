@@ -1,4 +1,4 @@
-"""Hosts whose traffic the kernel routes, as network namespaces on one bridge. WireGuard can encrypt the traffic."""
+"""Hosts whose traffic the kernel routes, as network namespaces on one bridge. WireGuard encrypts the traffic."""
 
 import contextlib
 import os
@@ -51,7 +51,7 @@ def _tunnel(launcher: Launcher, device: str, number: int, keys: dict[int, str]) 
 
 
 @contextlib.contextmanager
-def hosts(count: int, is_encrypted: bool) -> Iterator[list[Launcher]]:
+def hosts(count: int) -> Iterator[list[Launcher]]:
     """Yields the prefix of a command on each host, from host 1 on."""
     prefix = f"dj{os.urandom(3).hex()}"
     keys = {number: subprocess.check_output(["wg", "genkey"], text=True).strip() for number in range(1, count + 1)}
@@ -65,8 +65,7 @@ def hosts(count: int, is_encrypted: bool) -> Iterator[list[Launcher]]:
             name = f"{prefix}-{number}"
             host = stack.enter_context(_namespace(name))
             _ip(switch, f"link add port{number} mtu {MTU} master bridge0 up type veth peer name eth0 mtu {MTU} netns {name}")
-            _ip(host, f"address add {UNDERLAY if is_encrypted else NETWORK}{number}/24 dev eth0", "link set eth0 up", "link set lo up")
-            if is_encrypted:
-                stack.enter_context(_tunnel(host, name, number, keys))
+            _ip(host, f"address add {UNDERLAY}{number}/24 dev eth0", "link set eth0 up", "link set lo up")
+            stack.enter_context(_tunnel(host, name, number, keys))
             launchers.append(host)
         yield launchers
