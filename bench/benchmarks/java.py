@@ -13,14 +13,13 @@ import subprocess
 from .. import ROOT
 from ..cpu import CpuTimer
 from ..harness import Side
-from ..systems import READY_S, self_signed
+from ..systems import READY_S
 from ..systems.dujiang import Dujiang
 from .traffic import DATA_CENTER, ENVIRONMENT, create_environment, find_instance, free_port, haproxy, inside, is_listening, running
 
 PROJECT = ROOT / "bench/systems/echo"
 CALLER = "caller"
 CALLEE = "callee"
-CALLEE_DATA_CENTER = "chengdu-2"
 DUBBO_PORT = 20880
 LOOPBACK_AS_NUMBER = "2130706433"
 BASELINE_SAMPLES = 2
@@ -71,16 +70,17 @@ def deployment(_size):
 
 @contextlib.contextmanager
 def calls(size):
-    """Both sides use the same two JVMs on two hosts, so the platform keeps running.
+    """Both sides use the same two JVMs, so the platform keeps running.
 
+    Only calls within a data center go from sidecar to sidecar, and the example has one host in each data center.
     The baseline is a call without a proxy, which only the callee itself can make.
     """
     with Dujiang() as platform, contextlib.ExitStack() as stack:
         create_environment(platform)
-        deploy(platform, CALLEE, data_centers=[CALLEE_DATA_CENTER])
+        deploy(platform, CALLEE)
         deploy(platform, CALLER, services=[CALLEE])
         caller = find_instance(platform, CALLER, DATA_CENTER)
-        callee = find_instance(platform, CALLEE, CALLEE_DATA_CENTER)
+        callee = find_instance(platform, CALLEE, DATA_CENTER)
 
         direct = {"Feign": f"127.0.0.1:{callee.environment['PORT']}", "Dubbo": f"127.0.0.1:{DUBBO_PORT}"}
         discovered = dict.fromkeys(direct, "nacos")
@@ -116,20 +116,17 @@ def calls(size):
 def two_haproxies(caller, callee, program, directory, mode):
     """Yields an address in the caller's network, which leads to the address `program` in the callee's network. `mode` is "http" or "tcp".
 
-    Like a sidecar, each process has one side in a sandbox, and the other side on the hosts' network with mutual TLS.
+    Like two sidecars on one host, each process has one side in a sandbox, and a Unix socket without TLS joins the processes.
     """
     directory.mkdir()
-    identity = self_signed(directory)
-    tls = f"ssl crt {identity} ca-file {identity} verify required"
+    between = directory / "second.socket"
     with contextlib.ExitStack() as stack:
-        between = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        with inside(callee):
+            stack.enter_context(haproxy(directory / "second.cfg", between, f"mode {mode}\n    server next {program}"))
         with inside(caller):
             entry = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        with inside(callee):
-            stack.enter_context(haproxy(directory / "second.cfg", f"fd@{between.fileno()} {tls}", f"mode {mode}\n    server next {program}", between))
 
-        action = f"mode {mode}\n    server next 127.0.0.1:{between.getsockname()[1]} {tls}"
-        stack.enter_context(haproxy(directory / "first.cfg", f"fd@{entry.fileno()}", action, entry))
+        stack.enter_context(haproxy(directory / "first.cfg", f"fd@{entry.fileno()}", f"mode {mode}\n    server next {between}", entry))
         yield f"127.0.0.1:{entry.getsockname()[1]}"
 
 
