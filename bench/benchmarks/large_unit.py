@@ -107,7 +107,8 @@ def _operate(bank, rate):
         data_bytes = bank.database_bytes()
         replicas = len(DATA_CENTERS)
         if shutil.disk_usage(bank.data).free < SPLIT_SPACE_FACTOR * data_bytes:
-            bank.remove_replica(UNIT, DATA_CENTERS[-1])
+            # The standby in the other region acknowledges the commits, and must stay.
+            bank.remove_replica(UNIT, next(dc for dc in DATA_CENTERS if dc != bank.home(UNIT)))
             replicas -= 1
             _progress(bank, f"the disk is too small, so the split has {replicas} replicas")
         return f"{measure_command('unit', 'split', UNIT)}, with {data_bytes / 1e6:,.0f} MB and {replicas} replicas"
