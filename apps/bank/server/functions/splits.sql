@@ -102,26 +102,20 @@ LANGUAGE plpgsql
 SET random_page_cost = 1
 AS $$
 DECLARE
-    numbers text[];
+    numbers text[] := ARRAY(SELECT account FROM accounts WHERE customer = ANY (moved));
     name text;
 BEGIN
-    WITH leaving AS MATERIALIZED (
-        SELECT account, customers.name, last_payment, last_payment_on
-        FROM customers JOIN accounts USING (customer)
-        WHERE customers.customer = ANY (moved)
-        ORDER BY account
-    ),
-    holders AS (
-        INSERT INTO moved_holders SELECT account, leaving.name FROM leaving ON CONFLICT DO NOTHING
-    ),
+    INSERT INTO moved_holders
+    SELECT account, customers.name FROM accounts JOIN customers USING (customer) WHERE customer = ANY (moved)
+    ON CONFLICT DO NOTHING;
+
     -- The entries of these accounts outlive the rows that name their newest payments.
-    anchors AS (
-        INSERT INTO chain_anchors
-        SELECT account, last_payment_on, last_payment
-        FROM leaving
-        WHERE NOT is_anchored(last_payment) AND EXISTS (SELECT FROM postings WHERE first_entry = last_payment OFFSET 0)
-    )
-    SELECT array_agg(account) INTO numbers FROM leaving;
+    INSERT INTO chain_anchors
+    SELECT account, last_payment_on, last_payment
+    FROM accounts
+    WHERE account = ANY (numbers)
+        AND NOT is_anchored(last_payment)
+        AND EXISTS (SELECT FROM postings WHERE first_entry = last_payment OFFSET 0);
 
     FOREACH name IN ARRAY ARRAY[
         'account_blocks', 'account_usage', 'payment_files', 'scheduled_files', 'deposit_state', 'overdrafts',
