@@ -164,3 +164,37 @@ async fn both_units_of_a_split_can_read_every_entry_that_they_keep() {
         assert_eq!(world.column(0, DISAGREEMENTS).await, NONE);
     }
 }
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn batch_of_a_splits_cleanup_does_not_read_all_accounts() {
+    const MANY_ACCOUNTS: &str = "
+        SET session_replication_role = replica;
+        INSERT INTO customers (customer, name) SELECT 'c' || n, 'Sample' FROM generate_series(1, 100000) AS n;
+        INSERT INTO accounts (account, customer, currency, limit_minor)
+        SELECT lpad(customer_slot('c' || n)::text, 5, '0') || lpad(n::text, 13, '0'), 'c' || n, 'CNY', 0
+        FROM generate_series(1, 100000) AS n;
+        RESET session_replication_role;
+        ANALYZE customers, accounts";
+    const ROWS: &str = "
+        SELECT pg_stat_get_xact_tuples_deleted('accounts'::regclass), sum(pg_stat_get_xact_tuples_returned(oid))::bigint
+        FROM pg_class
+        WHERE oid = 'accounts'::regclass OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = 'accounts'::regclass)";
+
+    let (world, _) = world_with("SELECT 'a new ledger'").await;
+    let admin = world.units[0].postgres.admin().await;
+    admin.batch_execute(MANY_ACCOUNTS).await.unwrap();
+
+    // A session's counters include its recent transactions, so the cleanup gets a session of its own.
+    let session = world.units[0].postgres.admin().await;
+    become_maintenance(&session).await;
+    let batch = "BEGIN; SELECT prepare_split('{[0,8192)}', '{[8192,16384)}', false); SELECT clean_up_split()";
+    session.batch_execute(batch).await.unwrap();
+
+    let rows = session.query_one(ROWS, &[]).await.unwrap();
+    let (deleted, read): (i64, i64) = (rows.get(0), rows.get(1));
+    assert!(
+        deleted >= 2_000 && read < 10 * deleted,
+        "{read} rows were read to delete {deleted}"
+    );
+}
