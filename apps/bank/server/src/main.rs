@@ -43,10 +43,10 @@ enum Command {
     /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings, and otherwise with
     /// 3 if the interest of an account was not recomputed.
     Audit(commands::audit::Args),
-    /// Converts the ledgers of version 0.1 to the smaller format, while the bank serves requests.
+    /// Converts the ledgers of versions 0.1 and 0.2 to the smaller format, while the bank serves requests.
     ///
     /// Audits the local units, converts their payments in small batches, and audits the units again. An interrupted run
-    /// can be repeated. Convert only once the upgrade is final: a conversion rules out a rollback to 0.1.
+    /// can be repeated. Convert only once the upgrade is final: a conversion rules out a rollback.
     Convert(commands::convert::ConvertArgs),
     /// Verifies or exports the Parquet files of archived months.
     #[command(subcommand)]

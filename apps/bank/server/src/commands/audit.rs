@@ -52,7 +52,7 @@ pub(super) enum Format {
     /// Human-readable text.
     #[default]
     Text,
-    /// One JSON document with the findings by unit. The parts of a split unit share the key `A+B`.
+    /// One line of JSON for each audit, with the findings by unit. The parts of a split unit share the key `A+B`.
     Json,
 }
 

@@ -2,6 +2,8 @@
 
 use dujiang_sdk::{Failure, Transaction, TransactionBody};
 
+/// Version 0.2 has a function `convert_postings` too, which links nothing, and would report the end at once.
+const IS_MIGRATED: &str = "SELECT to_regproc('link_payments') IS NOT NULL";
 const CONVERT: &str = "SELECT examined, converted FROM convert_postings($1)";
 
 /// A transaction that enables the new format, and converts the plain payments among the next postings. The database
@@ -24,6 +26,16 @@ pub struct ConvertedBatch {
 impl TransactionBody for ConvertPostings {
     type Output = ConvertedBatch;
     async fn run(&self, tx: &Transaction) -> Result<ConvertedBatch, Failure> {
+        if !tx
+            .query_one(IS_MIGRATED, &[])
+            .await?
+            .try_get::<_, bool>(0)?
+        {
+            return Err(Failure::internal(
+                "the unit has the schema of an earlier release, and needs `dujiang db migrate`",
+            ));
+        }
+
         let row = tx.query_one(CONVERT, &[&self.batch_size]).await?;
         Ok(ConvertedBatch {
             converted: row.try_get("converted")?,

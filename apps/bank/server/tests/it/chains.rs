@@ -135,6 +135,16 @@ async fn ledger_of_version_0_2_is_linked_while_customers_pay() {
 
 #[tokio::test]
 #[ignore = "extended: starts the bank and PostgreSQL"]
+async fn conversion_refuses_the_schema_of_an_earlier_release() {
+    let (world, _) = world_with("ALTER FUNCTION link_payments RENAME TO absent").await;
+
+    let unit = world.units[0].bank.unit().await;
+    let failure = unit.write(&ConvertPostings { batch_size: 1 }).await;
+    assert!(format!("{failure:?}").contains("db migrate"), "{failure:?}");
+}
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn both_units_of_a_split_can_read_every_entry_that_they_keep() {
     for is_new in [false, true] {
         let (world, accounts) = world_with("SELECT 'a new ledger'").await;
