@@ -23,6 +23,9 @@ use crate::replica::actions::{self, ActionOutcome, RejoinSupport};
 const RETRY_MIN: Duration = Duration::from_millis(50);
 /// The longest retry delay after a transient error during a move or a failover, when each delay prolongs the outage.
 const RETRY_TRANSITION_MAX: Duration = Duration::from_millis(100);
+/// The longest retry delay of a clone while a new unit's home creates its database. Each attempt causes two reports, and
+/// frequent attempts of many standbys would take the CPU from the homes.
+const RETRY_CREATION_MAX: Duration = Duration::from_millis(800);
 /// The longest retry delay after a failed initialization, clone, rewind or rebuild. The delay is long, because each
 /// attempt loads a disk or the primary.
 const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
@@ -397,7 +400,13 @@ impl ReplicaDriver {
             .take()
             .filter(|failed| failed.action == running.action);
         let in_transition = transient && Instant::now() < self.transition_until;
+        let is_new = |unit: &Unit| {
+            unit.status.phase == Phase::Initializing && unit.status.activation.is_none()
+        };
         let max = match running.action {
+            Action::Clone { .. } if transient && self.unit().as_deref().is_some_and(is_new) => {
+                RETRY_CREATION_MAX
+            }
             _ if in_transition => RETRY_TRANSITION_MAX,
             Action::Init
             | Action::Clone { .. }
