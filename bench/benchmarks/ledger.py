@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from .. import Unsupported
 from ..comparison import Sample
 from ..harness import Side, Size
-from ..systems.bank import Bank
+from ..systems.bank import SINGLE, Bank
 from ..systems.disk import disk
 from ..systems.dujiang import LAUNCHERS
 from ..systems.pgbench import BRANCHES, TPCB
@@ -16,6 +16,8 @@ from ..systems.postgres import ReplicatedPostgres
 PEER_CLIENTS = (64, 128, 256) if LAUNCHERS else (8, 16, 32, 64)
 # A transaction locks its branch until the commit. With 15 ms between the regions, 20 branches would limit the peer to 1,300 per second.
 PEER_BRANCHES = 2_000 if LAUNCHERS else BRANCHES
+# Dujiang's single transfers do the same. Too many clients exceed the gateway's latency target, and then repeat their shed requests at once.
+OUR_CLIENTS = (150, 450, 900)
 CALIBRATION_S = 2
 
 
@@ -63,10 +65,13 @@ def sides(bank, peer, workload, size):
     def sample_peer(clients, seconds):
         return peer.pgbench.sample(TPCB, clients, seconds, [peer.data])
 
+    if workload == SINGLE:
+        workload = max(((SINGLE[0], count) for count in OUR_CLIENTS), key=lambda each: bank.sample_transfers(each, CALIBRATION_S).value)
+
     with peer.running():
         clients = max(PEER_CLIENTS, key=lambda count: sample_peer(count, CALIBRATION_S).value)
         peer_data = peer.pgbench.data()
     return (
-        Side("Dujiang", bank.describe_data(), lambda: bank.sample_transfers(workload, size.seconds), bank.running),
+        Side(f"Dujiang with {workload[1]} clients", bank.describe_data(), lambda: bank.sample_transfers(workload, size.seconds), bank.running),
         Side(f"pgbench with {clients} clients", peer_data, lambda: sample_peer(clients, size.seconds), peer.running),
     )
