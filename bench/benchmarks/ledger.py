@@ -16,7 +16,7 @@ from ..systems.postgres import ReplicatedPostgres
 PEER_CLIENTS = (64, 128, 256) if LAUNCHERS else (8, 16, 32, 64)
 # A transaction locks its branch until the commit. With 15 ms between the regions, 20 branches would limit the peer to 1,300 per second.
 PEER_BRANCHES = 2_000 if LAUNCHERS else BRANCHES
-# Dujiang's single transfers do the same. Too many clients exceed the gateway's latency target, and then repeat their shed requests at once.
+# Single transfers run with the best of these numbers. Too many clients exceed the gateway's latency target, and repeat shed requests at once.
 OUR_CLIENTS = (150, 450, 900)
 CALIBRATION_S = 2
 
