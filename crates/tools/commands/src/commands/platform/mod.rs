@@ -30,7 +30,7 @@ enum Command {
 
 Examples:
   dujiang platform upgrade --check
-  dujiang platform upgrade --to 0.2.0")]
+  dujiang platform upgrade --to 0.3.0")]
     Upgrade(upgrade::UpgradeArgs),
     /// Return to the version before an upgrade that is not finalized
     #[command(after_help = "Example:\n  dujiang platform rollback")]
