@@ -236,9 +236,14 @@ pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
                     .push(format!("{unit}: {day} was cut off and is not closed"));
             }
             Day::Rejected(code) => {
-                findings
-                    .notes
-                    .push(format!("{unit}: the business day was not cut off ({code})"));
+                let cause = if *code == BankCode::DayRejected {
+                    "the business day cannot end yet"
+                } else {
+                    "the drill's token may not end a business day"
+                };
+                findings.notes.push(format!(
+                    "{unit}: end of day was not part of this drill, because {cause}"
+                ));
             }
         }
     }

@@ -8,6 +8,7 @@ use dujiang_sdk::{
     Code, Failure, Parameters, Rejection, Reply, Transaction, TransactionBody, Write,
 };
 use jiff::Timestamp;
+use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
 use tokio_postgres::types::Json as SqlJson;
@@ -15,6 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use super::access::Access;
+use super::counterparty::{Counterparty, Parties};
 use crate::archive::history::ArchivedHistory;
 use crate::common::errors::account_not_found;
 use crate::common::input;
@@ -36,13 +38,13 @@ const FIND: &str = "SELECT account, customer, currency, product, product_version
 /// The query can skip later booking days, because an entry's booking day is at most one day after the booking day of
 /// any entry with a higher number. `$4` has the archived entries of the page.
 const ENTRIES: &str = "
-    SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text,
+    SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text, entries.booking_day,
         (extract(epoch FROM postings.created_at) * 1000000)::bigint AS created_us
     FROM (SELECT booking_day + 1 AS last_day FROM postings WHERE first_entry < $2 ORDER BY first_entry DESC LIMIT 1) AS bound,
         latest_stored_entries($1, last_day, $2, $3) AS entries,
         LATERAL (SELECT kind, text, created_at FROM postings WHERE posting = entries.posting OFFSET 0) AS postings
     UNION
-    SELECT entry, posting, kind, amount_minor, currency, coalesce(live_balance_minor, balance_minor), text,
+    SELECT entry, posting, kind, amount_minor, currency, coalesce(live_balance_minor, balance_minor), text, booking_day,
         (extract(epoch FROM created_at) * 1000000)::bigint
     FROM archived_entries($4)
     ORDER BY entry DESC LIMIT $3";
@@ -119,6 +121,12 @@ pub(super) struct Entry {
     balance_after: Money,
     /// The description of the entry's posting.
     text: String,
+    /// The other party, if the entry is a payment between two accounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    counterparty: Option<Counterparty>,
+    /// The business day on which the entry was booked.
+    #[schema(value_type = String, format = Date)]
+    booking_day: Date,
     /// Creation time.
     #[schema(value_type = String, format = DateTime)]
     created_at: Timestamp,
@@ -144,8 +152,19 @@ impl Entry {
             amount: Money::new(row.try_get("amount_minor")?, currency),
             balance_after: Money::new(row.try_get("balance_after")?, currency),
             text: row.try_get("text")?,
+            counterparty: None,
+            booking_day: row.try_get("booking_day")?,
             created_at: created_at(row)?,
         })
+    }
+
+    fn is_payment(&self) -> bool {
+        use PostingKind::{PaymentIn, PaymentOut, Transfer, TransferIn, TransferOut};
+
+        matches!(
+            self.kind,
+            Transfer | TransferOut | TransferIn | PaymentOut | PaymentIn
+        )
     }
 }
 
@@ -170,7 +189,16 @@ impl ListEntries {
                 &[&account, &self.before, &limit, &SqlJson(archived)],
             )
             .await?;
-        rows.iter().map(Entry::from_row).collect()
+        let mut entries: Vec<Entry> = rows.iter().map(Entry::from_row).collect::<Result<_, _>>()?;
+
+        let payments = entries.iter().filter(|entry| entry.is_payment());
+        let payments: Vec<Uuid> = payments.map(|entry| entry.posting).collect();
+        let parties = Parties::read(tx, &payments, archived).await?;
+        for entry in entries.iter_mut().filter(|entry| entry.is_payment()) {
+            entry.counterparty =
+                parties.opposite(&account, entry.posting, entry.amount.minor > 0)?;
+        }
+        Ok(entries)
     }
 }
 

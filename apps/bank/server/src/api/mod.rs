@@ -10,6 +10,7 @@ mod bulk_transfers;
 mod business_day;
 mod camt053;
 mod catalog;
+mod counterparty;
 mod credit_lines;
 mod customers;
 mod events;

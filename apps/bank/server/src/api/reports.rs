@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Json};
-use dujiang_bank_domain::{AccountNumber, Currency};
-use dujiang_sdk::{InstanceContext, Parameters, Problem, Rejection};
+use dujiang_bank_domain::{AccountNumber, BankCode, Currency, half_width};
+use dujiang_sdk::{Code, InstanceContext, Parameters, Problem, Rejection};
 use dujiang_types::app_report::{AppReport, ReportColumn, ReportStatus, ReportTable, Text};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::AUTHORIZATION;
@@ -41,8 +41,23 @@ pub(super) type UnitResponses<T> = BTreeMap<String, Option<T>>;
 #[into_params(parameter_in = Query)]
 pub(super) struct ReportQuery {
     /// A day that all units have closed. Defaults to the current moment.
-    #[param(value_type = Option<String>, format = Date)]
-    day: Option<Date>,
+    #[param(format = Date)]
+    day: Option<String>,
+}
+
+/// Reads a date as a person types it, with the year first.
+fn parse_day(typed: &str) -> Result<Date, Rejection> {
+    const FORMATS: [&str; 4] = ["%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%Y年%m月%d日"];
+
+    let text: String = typed.trim().chars().map(half_width).collect();
+    let mut dates = FORMATS
+        .iter()
+        .flat_map(|format| Date::strptime(format, &text));
+    // `%Y` also takes the 27 of `27/1/3`, which may be the day.
+    dates.find(|date| date.year() >= 1000).ok_or_else(|| {
+        let detail = "day: write the year, the month and the day, such as 2027-01-03";
+        Rejection::new(Code::RequestInvalid, detail)
+    })
 }
 
 /// Reports every unit's business day and end-of-day progress.
@@ -69,14 +84,21 @@ pub(super) async fn report_trial_balance(
     headers: HeaderMap,
     Parameters(query): Parameters<ReportQuery>,
 ) -> Result<Json<AppReport>, Rejection> {
-    let resource = query.day.map_or_else(
-        || "trial-balance".to_owned(),
-        |day| format!("trial-balance?day={day}"),
-    );
-    Ok(Json(trial_balance(
-        &query_units(&context, &headers, &resource).await?,
-        query.day,
-    )))
+    let Some(day) = query.day.as_deref().map(parse_day).transpose()? else {
+        let units = query_units(&context, &headers, "trial-balance").await?;
+        return Ok(Json(trial_balance(&units, None)));
+    };
+
+    match query_units(&context, &headers, &format!("trial-balance?day={day}")).await {
+        Ok(units) => Ok(Json(trial_balance(&units, Some(day)))),
+        Err(problem) if problem.code == BankCode::DayRejected => Ok(Json(unknown(Text::new(
+            format!(
+                "{day} is not closed yet. Choose an earlier day, or no day for the current totals"
+            ),
+            format!("{day} 尚未结账。请选择更早的日期；不填日期则显示当前余额"),
+        )))),
+        Err(problem) => Err(problem.into()),
+    }
 }
 
 /// Sends `GET /v1/accounts/{account}/{resource}` to every unit with the caller's token, and collects the responses. If
@@ -142,12 +164,17 @@ pub(super) fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
         ),
     };
 
-    Some(AppReport {
+    Some(unknown(summary))
+}
+
+/// A report that only says why it has no result.
+fn unknown(summary: Text) -> AppReport {
+    AppReport {
         status: ReportStatus::Unknown,
         summary,
         notes: Vec::new(),
         tables: Vec::new(),
-    })
+    }
 }
 
 pub(super) fn column(en: &str, zh: &str, numeric: bool) -> ReportColumn {
@@ -324,6 +351,15 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
         }
     }
 
+    if let Some(day) = day
+        && totals.is_empty()
+    {
+        return unknown(Text::new(
+            format!("The bank has no entries on or before {day}"),
+            format!("{day} 及之前没有任何分录"),
+        ));
+    }
+
     for (currency, [debits, credits]) in &totals {
         balanced &= debits == credits;
         let [received, sent] = accounts
@@ -441,6 +477,26 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn reads_a_day_as_people_type_it() {
+        for typed in [
+            "2027-01-03",
+            "2027/1/3",
+            "2027.1.3",
+            "2027年1月3日",
+            " ２０２７／１／３",
+        ] {
+            assert_eq!(
+                parse_day(typed).ok(),
+                Some(jiff::civil::date(2027, 1, 3)),
+                "{typed}"
+            );
+        }
+        for typed in ["27/1/3", "3/1/2027", "2027-02-30", "today"] {
+            assert!(parse_day(typed).is_err(), "{typed}");
+        }
+    }
 
     fn line(code: &str, debits: i64, credits: i64) -> Value {
         json!({"code": code, "name": "name", "name_zh": "", "debits_minor": debits, "credits_minor": credits,

@@ -294,12 +294,16 @@ async fn reports_cover_all_units() {
     })
     .await;
     assert_eq!(report["status"], "ok");
-    assert_eq!(
-        world
-            .get("/v1/reports/trial-balance?day=2999-01-01")
-            .await
-            .brief(),
-        (409, "day.rejected")
+    let future = world
+        .get("/v1/reports/trial-balance?day=2999/1/1")
+        .await
+        .body;
+    assert_eq!(future["status"], "unknown");
+    assert!(
+        future["summary"]["en"]
+            .as_str()
+            .unwrap()
+            .starts_with("2999-01-01 is not closed yet")
     );
 
     world.units[1].bank.kill();

@@ -528,3 +528,43 @@ async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
         assert_eq!(world.balance(&payee).await, 1);
     }
 }
+
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn entries_name_the_other_party() {
+    let world = World::new(2).await;
+    let payer = world.account(0, 1_000, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    for payee in [&local, &remote] {
+        assert!(world.transfer(&fresh_key(), &payer, payee, 10).await.status < 300);
+    }
+    await_balance(&world, &remote, 10).await;
+
+    let message = incoming_payment("IN-1", open_day(&world).await, &local, "Li Bing");
+    let path = format!("/v1/accounts/{local}/pacs.008");
+    world.gateway.document(&path, Some(message.into())).await;
+    await_balance(&world, &local, 11).await;
+
+    let parties = async |account: &str| {
+        let page = world.get(&format!("/v1/accounts/{account}/entries")).await;
+        let entries = page.body["entries"].as_array().unwrap().iter();
+        json!(
+            entries
+                .map(|entry| &entry["counterparty"])
+                .collect::<Vec<_>>()
+        )
+    };
+    assert_eq!(
+        parties(&payer).await,
+        json!([{"account": remote}, {"account": local, "name": "L******"}, null])
+    );
+    assert_eq!(
+        parties(&local).await,
+        json!([{"account": "6222", "name": "Er Lang"}, {"account": payer, "name": "Li Bing"}])
+    );
+    assert_eq!(
+        parties(&remote).await,
+        json!([{"account": payer, "name": "Li Bing"}])
+    );
+}
