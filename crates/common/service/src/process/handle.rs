@@ -46,13 +46,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Priority {
     /// The highest priority, for the processes that grant or renew leases: agents, guards, control servers and etcd.
     Critical = 0,
+    /// The priority of the processes that collect metrics and logs, which an operator needs most on a saturated host.
+    /// The collector starts Prometheus and Alertmanager, so these two get twice the increment: about that of `Serving`.
+    Telemetry = 3,
     /// The priority of the processes that serve requests: gateways, applications and databases.
     Serving = 5,
     /// A low CPU priority, for processes that move much data in the background, such as backups, restores, rewinds and
     /// dumps.
     Bulk = 10,
-    /// The lowest CPU priority, for the processes that collect metrics and logs.
-    Telemetry = 19,
 }
 
 impl Priority {
@@ -74,8 +75,8 @@ impl Priority {
     }
 }
 
-/// Builds the command that runs a program as the leader of a new process group. A program with the priority `Critical`
-/// or `Serving`, such as an agent or a gateway, also gets its own session.
+/// Builds the command that runs a program as the leader of a new process group. Unless its priority is `Bulk`,
+/// the program also gets its own session.
 ///
 /// Outside a cgroup with a CPU controller, Linux divides CPU time equally among sessions (`sched(7)`, autogroups), and every
 /// PostgreSQL backend has its own. In one session, all other processes together would get only as much as one backend.
@@ -84,7 +85,7 @@ fn command_for(spec: &Spec) -> Command {
     let setsid = Path::new("/usr/bin/setsid");
     // Starting any other program directly reports why it cannot run.
     let is_executable = |path: &Path| path.is_absolute() && access(path, AccessFlags::X_OK).is_ok();
-    let is_urgent = matches!(spec.priority, Priority::Critical | Priority::Serving);
+    let is_urgent = spec.priority != Priority::Bulk;
     if is_urgent && is_executable(setsid) && is_executable(&spec.program) {
         let mut command = Command::new(setsid);
         command.arg(&spec.program);

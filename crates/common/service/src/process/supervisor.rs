@@ -388,9 +388,9 @@ impl Worker {
         let activity = activity_of(process.pid(), self.scope());
         let hang = liveness.observe(probe, activity, elapsed_ms)?;
 
-        // Telemetry has the lowest priority, so a busy machine may starve it for any length of time.
-        let may_starve = self.spec.priority == Priority::Telemetry && hang == Hang::Unresponsive;
-        (!may_starve).then_some(hang)
+        // An expensive query can delay the answer of a telemetry process, and a restart would leave a gap in the metrics.
+        let may_be_busy = self.spec.priority == Priority::Telemetry && hang == Hang::Unresponsive;
+        (!may_be_busy).then_some(hang)
     }
 
     /// Kills a hung process, waits for its exit, and returns the reason.

@@ -9,7 +9,7 @@ use dujiang_service::ports::free_address;
 use dujiang_service::proc::{self, is_alive};
 use dujiang_service::process::{ENV_RECORD, Priority, Process, ProcessSupervisor, Record, Spec};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getsid};
 use rustix::process::{Resource, Rlimit, getpriority_process, getrlimit, setrlimit};
 
 use crate::support::{TIMEOUT, client, temp_dir, wait_for};
@@ -42,6 +42,24 @@ async fn captures_exit_status_and_output() {
     };
     let error = Process::start(&missing).unwrap_err();
     assert!(error.to_string().contains("/nowhere/thing"), "{error}");
+}
+
+/// Linux divides a busy CPU among sessions, so a collector in its agent's session would share one part with every backup.
+#[tokio::test]
+async fn telemetry_has_its_own_session_and_the_priority_to_answer() {
+    let dir = temp_dir();
+    let spec = Spec {
+        priority: Priority::Telemetry,
+        ..spec(dir.path(), "exec sleep 1000")
+    };
+    let process = Process::start(&spec).unwrap();
+    let pid = Pid::from_raw(process.pid());
+
+    wait_for("the new session", || getsid(Some(pid)) == Ok(pid))
+    .await;
+    let nice = getpriority_process(rustix::process::Pid::from_raw(process.pid())).unwrap();
+    assert!(nice <= getpriority_process(None).unwrap() + Priority::Serving as i32);
+    process.stop(Duration::ZERO).await.unwrap();
 }
 
 #[tokio::test]
