@@ -1,14 +1,15 @@
 //! Decides which standbys may acknowledge a unit's commits, and derives the unit's `FullyReplicated` condition from its
 //! claims.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::protocol::report::StandbyReport;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_types::DcId;
 use jiff::Timestamp;
 
-/// The condition that reports whether all standbys are in the sync set.
+/// The condition that reports whether all standbys replicate, and all eligible standbys are in the sync set.
 pub const FULLY_REPLICATED: &str = "FullyReplicated";
 
 /// Sets the failure domain in effect, and returns whether the unit has changed.
@@ -166,9 +167,40 @@ fn effect_of(set: &SyncSet, status: &UnitStatus, is_regional: bool) -> &'static 
     }
 }
 
-/// Sets the [`FULLY_REPLICATED`] condition. Its timestamp changes only with its state.
-pub(crate) fn set_replication_condition(spec: &UnitSpec, status: &mut UnitStatus, wall: Timestamp) {
+/// The state and reason of the [`FULLY_REPLICATED`] condition.
+///
+/// The claims say nothing about a standby in the primary's region, because such a standby acknowledges no commit. A user who
+/// waits for the condition expects that standby to be a target for a move, so the primary's report of `standbys` counts too.
+pub(crate) fn replication(
+    spec: &UnitSpec,
+    status: &UnitStatus,
+    standbys: Option<&BTreeMap<DcId, StandbyReport>>,
+) -> (ConditionStatus, String) {
     let (state, reason) = durability(spec, status);
+    let is_streaming = |dc: &DcId| {
+        standbys
+            .and_then(|all| all.get(dc))
+            .is_some_and(|standby| standby.streaming)
+    };
+    let lagging = spec.replicas.iter().find(|dc| {
+        **dc != status.home && !may_acknowledge(spec, status, &status.home, dc) && !is_streaming(dc)
+    });
+
+    match lagging {
+        Some(dc) if state == ConditionStatus::True => (
+            ConditionStatus::False,
+            format!("the replica in {dc} does not replicate; commits are still in both regions"),
+        ),
+        _ => (state, reason),
+    }
+}
+
+/// Sets the [`FULLY_REPLICATED`] condition. Its timestamp changes only with its state.
+pub(crate) fn set_replication_condition(
+    status: &mut UnitStatus,
+    (state, reason): (ConditionStatus, String),
+    wall: Timestamp,
+) {
     let existing = status
         .conditions
         .iter()

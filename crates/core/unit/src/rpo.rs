@@ -249,7 +249,9 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
         },
         _ => DurabilityView {
             fully_replicated: replicated,
-            since: existing.map(|condition| condition.since),
+            since: existing
+                .filter(|condition| condition.status == replicated)
+                .map(|condition| condition.since),
             reason,
         },
     };

@@ -57,7 +57,7 @@ pub use restored::{UNKNOWN_EPOCH, mark_stale};
 pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};
 
-use crate::durability::set_replication_condition;
+use crate::durability::{FULLY_REPLICATED, replication, set_replication_condition};
 use crate::fencing;
 use change::{change_within_phase, keep};
 use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
@@ -79,7 +79,8 @@ pub fn decide(view: &View, memory: &mut ControllerState) -> Decision {
 
     let mut decision = transition(view, memory, relocation);
     if let Decision::Change(change) = &mut decision {
-        set_replication_condition(&view.unit.spec, &mut change.status, view.wall);
+        let condition = replication(&view.unit.spec, &change.status, view.home_standbys());
+        set_replication_condition(&mut change.status, condition, view.wall);
     }
     decision
 }
@@ -118,6 +119,7 @@ fn transition(view: &View, memory: &ControllerState, relocation: Option<Relocati
             .or_else(|| release_host(view))
             .or_else(|| begin_move(view))
             .or_else(|| relocation?.begin(view))
+            .or_else(|| refresh_replication(view))
             .unwrap_or_else(|| keep("serving")),
         Phase::Holding { .. } => lost_home(view, memory)
             .or_else(|| cutover::drain(view, memory))
@@ -131,6 +133,16 @@ fn transition(view: &View, memory: &ControllerState, relocation: Option<Relocati
             .or_else(|| failed_promotion(view, memory))
             .unwrap_or_else(|| keep(format!("{} is being promoted (from {from})", status.home))),
     }
+}
+
+/// Rewrites the record of a serving unit if its condition `FullyReplicated` no longer matches the primary's report.
+fn refresh_replication(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    let mut conditions = status.conditions.iter();
+    let stored = conditions.find(|condition| condition.kind == FULLY_REPLICATED)?;
+    let (state, _) = replication(&view.unit.spec, status, Some(view.home_standbys()?));
+
+    (state != stored.status).then(|| change_within_phase(status.clone(), status.reason.clone()))
 }
 
 /// Switches the unit to the platform's timing profile, if that profile has longer timeouts. The switch is safe in any

@@ -37,6 +37,24 @@ fn is_fully_protected(harness: &Harness) -> bool {
 }
 
 #[test]
+fn condition_also_waits_for_the_standby_in_the_own_region() {
+    let mut harness = regional("a", &["b"]);
+    harness.receive("a", primary(1, &set(&["b"], 1), &["b", "c"]));
+    assert_becomes(&mut harness, &set(&["c"], 1), &["c"]);
+    assert!(is_fully_protected(&harness));
+    assert_eq!(
+        replication_condition(&harness.unit.status).0,
+        ConditionStatus::False
+    );
+    harness.assert_waits("serving");
+
+    harness.receive("a", primary(1, &set(&["c"], 1), &["b", "c"]));
+    let status = harness.assert_enters(&Phase::Serving).status;
+    assert_eq!(replication_condition(&status).0, ConditionStatus::True);
+    harness.assert_waits("serving");
+}
+
+#[test]
 fn standby_in_the_own_region_acknowledges_until_the_other_region_returns() {
     let mut harness = regional("a", &["c"]);
     harness.advance(2_000, &["c"]);
