@@ -144,6 +144,8 @@ impl HealthTopic {
                 ("transaction", Seconds),
                 ("waiting", Seconds),
                 ("lock", Text),
+                ("user", Text),
+                ("application", Text),
                 ("statement", Text),
             ],
             Self::Growth => &[

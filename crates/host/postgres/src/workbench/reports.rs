@@ -26,7 +26,8 @@ const BLOCKING: &str = concat!(
         FROM pg_locks WHERE NOT granted
     )
     SELECT pid, array_to_string(blockers[:3], ', ') || CASE WHEN cardinality(blockers) > 3 THEN ', ...' ELSE '' END AS blocked_by, state,
-        extract(epoch FROM clock_timestamp() - xact_start) AS transaction, extract(epoch FROM clock_timestamp() - waitstart) AS waiting, lock, ",
+        extract(epoch FROM clock_timestamp() - xact_start) AS transaction, extract(epoch FROM clock_timestamp() - waitstart) AS waiting, lock,
+        usename AS user, nullif(application_name, '') AS application, ",
     redacted_query!(),
     " AS statement FROM pg_stat_activity LEFT JOIN waiting USING (pid)
     WHERE blockers IS NOT NULL OR pid IN (SELECT unnest(blockers) FROM waiting)

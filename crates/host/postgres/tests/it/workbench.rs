@@ -107,7 +107,7 @@ async fn locked_table_shows_its_blocker_and_fails_a_vacuum() {
     let dir = temp_dir();
     let node = bloated_primary(dir.path()).await;
     let blocker = node.connect().await.unwrap();
-    let lock = "SET idle_in_transaction_session_timeout = 0; BEGIN; LOCK TABLE cards";
+    let lock = "SET idle_in_transaction_session_timeout = 0; SET application_name = 'night-batch'; BEGIN; LOCK TABLE cards";
     blocker.batch_execute(lock).await.unwrap();
 
     let waiter = node.connect().await.unwrap();
@@ -130,6 +130,8 @@ async fn locked_table_shows_its_blocker_and_fails_a_vacuum() {
 
     let rows = report(&node, HealthTopic::Blocking).await;
     assert_eq!(rows[0]["state"], "idle in transaction");
+    assert_eq!(rows[0]["application"], "night-batch");
+    assert_eq!(rows[0]["user"], "app");
     assert_eq!(rows[1]["blocked_by"], rows[0]["pid"]);
     assert_eq!(rows[1]["statement"], "DELETE FROM cards WHERE id = ?");
     assert_eq!(
