@@ -125,6 +125,7 @@ impl Tariff {
             from,
             to,
             currency,
+            lines: self.lines(intervals, window),
             ..CostReport::default()
         };
 
@@ -192,18 +193,12 @@ impl Tariff {
         })
     }
 
-    /// The invoice for one tenant's intervals in a month that has ended; `None` if there is nothing to bill.
-    pub fn invoice(
-        &self,
-        intervals: &[Interval],
-        month: Month,
-        adjustments: BTreeMap<String, AdjustmentSpec>,
-    ) -> Option<InvoiceSpec> {
+    /// The invoice lines for the usage within `window`: one for each scope, meter and price.
+    fn lines(&self, intervals: &[Interval], window: &Range<i64>) -> Vec<InvoiceLine> {
         let mut sums = BTreeMap::new();
-        let window = month.seconds();
         for charge in intervals
             .iter()
-            .flat_map(|interval| self.charges(interval, &window))
+            .flat_map(|interval| self.charges(interval, window))
         {
             let key = (
                 charge.interval.scope.as_str(),
@@ -234,7 +229,17 @@ impl Tariff {
             }
         };
 
-        let lines: Vec<InvoiceLine> = sums.into_iter().map(line).collect();
+        sums.into_iter().map(line).collect()
+    }
+
+    /// The invoice for one tenant's intervals in a month that has ended; `None` if there is nothing to bill.
+    pub fn invoice(
+        &self,
+        intervals: &[Interval],
+        month: Month,
+        adjustments: BTreeMap<String, AdjustmentSpec>,
+    ) -> Option<InvoiceSpec> {
+        let lines = self.lines(intervals, &month.seconds());
         let total = lines
             .iter()
             .map(|line| line.amount)
@@ -275,6 +280,9 @@ pub struct CostReport {
     pub scopes: BTreeMap<String, Decimal>,
     /// The costs by kind of usage, such as CPU, memory or storage.
     pub meters: BTreeMap<Meter, Decimal>,
+    /// The quantity, price and rounded amount of each scope and meter, as an invoice for the period would state them.
+    #[serde(default)]
+    pub lines: Vec<InvoiceLine>,
     /// The costs by day in UTC+8, and within each day by meter.
     pub days: BTreeMap<String, BTreeMap<Meter, Decimal>>,
 }
