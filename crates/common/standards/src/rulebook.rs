@@ -56,6 +56,9 @@ pub struct Finding {
     pub kind: String,
     /// The name of the resource or project that was checked.
     pub name: String,
+    /// The tenant, project or environment that contains the subject; absent for the platform.
+    #[serde(default, skip_serializing_if = "Scope::is_platform")]
+    pub scope: Scope,
     /// The team that is responsible for what was checked, and whose scorecard counts the finding.
     pub team: String,
     /// The file that has the defect, if the subject came from one.
@@ -437,6 +440,7 @@ fn input_error(subject: &Subject, line: Option<usize>, message: &str) -> Finding
         enforcement: Enforcement::Enforce,
         kind: subject.kind.clone(),
         name: subject.name.clone(),
+        scope: subject.owner_scope.clone(),
         team: subject.team.clone(),
         file: subject.file.clone(),
         line,

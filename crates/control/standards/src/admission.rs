@@ -5,11 +5,12 @@
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::config::ConfigSpec;
 use dujiang_api::unit::{Durability, UnitSpec};
-use dujiang_api::{Document, Kind as _};
+use dujiang_api::{Document, Kind as _, Object};
 use dujiang_control_core::admission::{
     AdmissionContext, AdmissionRequest, AdmissionStep, new_object,
 };
 use dujiang_control_core::approval::Requirement;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::initial_unit::initial_unit;
 use dujiang_control_core::visibility::Visibility;
@@ -17,7 +18,8 @@ use dujiang_standards::{
     DEPENDENCY_KINDS, Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec,
     TenantStandardSpec, WaiverSpec, WaiverStatus, first_secret_line,
 };
-use jiff::{SignedDuration, Timestamp};
+use dujiang_types::Scope;
+use jiff::SignedDuration;
 use serde_json::json;
 
 use crate::evaluation::{
@@ -56,7 +58,7 @@ impl AdmissionStep for StandardsAdmission {
             StandardSpec::KIND | TenantStandardSpec::KIND => {
                 admit_standard(context, request, &new).await
             }
-            WaiverSpec::KIND => admit_waiver(request, new, context.now()),
+            WaiverSpec::KIND => admit_waiver(context, request, new),
             kind if RESOURCE_KINDS.iter().any(|(known, _)| *known == kind) => {
                 let stored = request.old.clone();
                 admit_resource(context, request, new, stored).await
@@ -269,24 +271,49 @@ async fn admit_standard(
     Ok(())
 }
 
+/// The subjects of a waiver that name no resource and no pipeline within the waiver's reach.
+fn unknown_subjects(cache: &ResourceCache, waiver: &Object<WaiverSpec>) -> Vec<String> {
+    // A waiver of the built-in project also covers the resources that are in no project.
+    let project = waiver.scope();
+    let reach = if project.is_built_in() {
+        &Scope::PLATFORM
+    } else {
+        project
+    };
+
+    let mut unknown = waiver.spec.subjects.clone();
+    let plurals = RESOURCE_KINDS.iter().map(|(_, plural)| *plural);
+    for document in plurals
+        .chain(["pipelines"])
+        .flat_map(|plural| cache.documents_in(plural, reach))
+    {
+        let path = document.scope().path_of(document.name());
+        unknown.retain(|subject| subject != document.name() && *subject != path);
+    }
+    unknown
+}
+
 fn admit_waiver(
+    context: &AdmissionContext<'_>,
     request: &mut AdmissionRequest<'_>,
     mut new: Document,
-    now: Timestamp,
 ) -> ApiResult<()> {
     if request.old.as_ref().is_some_and(|old| old.spec == new.spec) {
         return Ok(());
     }
 
-    let expires_at = new
-        .typed::<WaiverSpec>()
-        .map_err(ApiError::internal)?
-        .spec
-        .expires_at;
-
+    let waiver = new.typed::<WaiverSpec>().map_err(ApiError::internal)?;
+    let (expires_at, now) = (waiver.spec.expires_at, context.now());
     if expires_at <= now || expires_at > now + WAIVER_DURATION_MAX {
         return Err(ApiError::invalid(
             "spec.expires_at: must be in the future, and at most a year ahead",
+        ));
+    }
+
+    // An unknown name is no error, because an enforced standard refuses the first deployment that would create the subject.
+    for subject in unknown_subjects(&context.unguarded().unguarded_snapshot(), &waiver) {
+        request.warnings.push(format!(
+            "spec.subjects: nothing in the project is named {subject}; check the spelling, unless you have yet to create that subject"
         ));
     }
 
