@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use dujiang_access::api::{AuditPage, User, UserList};
 use dujiang_harness::browser::{Browser, PASSWORD, signed_in};
-use dujiang_harness::server::TestServer;
+use dujiang_harness::server::{TestServer, problem};
 use dujiang_harness::tenants::make_cloud;
 use reqwest::{Method, Response};
 use serde_json::json;
@@ -153,4 +153,61 @@ async fn other_users_are_out_of_reach() {
     assert_eq!(grant(&zhao, "li", "member@emei").await.status(), 201);
     assert_eq!(staff.get("/v1/units").await, 200);
     assert_eq!(neighbor.get("/v1/tenants/emeishan").await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_keeps_an_administrator() {
+    let (server, _, zhao) = start().await;
+    let own = format!("{MEMBERS}/zhao");
+    let disabled = json!({"roles": ["tenant-admin@emei"], "disabled": true});
+
+    // Neither a service account nor the administrator of a project can manage the tenant's members.
+    let robot = json!({"roles": ["tenant-admin@emei"], "service": true});
+    let created = zhao
+        .request(Method::PUT, &format!("{MEMBERS}/robot"))
+        .json(&robot);
+    assert_eq!(created.send().await.unwrap().status(), 201);
+    assert_eq!(
+        grant(&zhao, "li", "tenant-admin@emei/web").await.status(),
+        201
+    );
+
+    for refused in [
+        grant(&zhao, "zhao", "member@emei").await,
+        send(&zhao, Method::DELETE, &own).await,
+        zhao.request(Method::PUT, &own)
+            .json(&disabled)
+            .send()
+            .await
+            .unwrap(),
+        server.request(Method::DELETE, &own).send().await.unwrap(),
+    ] {
+        let refused = problem(refused).await;
+        assert!(
+            refused.detail.contains("last administrator of emei"),
+            "{refused}"
+        );
+    }
+
+    let by_platform = server.try_put("/v1/users/zhao@emei", &disabled).await;
+    assert_eq!(
+        by_platform.status(),
+        200,
+        "a stolen account can always be disabled"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn two_administrators_cannot_both_step_down() {
+    let (server, console, zhao) = start().await;
+    let li = signed_in(&server, console, "li@emei", &["tenant-admin@emei"]).await;
+
+    let (first, second) = tokio::join!(
+        grant(&zhao, "zhao", "member@emei"),
+        grant(&li, "li", "member@emei")
+    );
+    let mut statuses = [first.status().as_u16(), second.status().as_u16()];
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 409]);
 }

@@ -36,6 +36,7 @@ mod status;
 mod store_resumption;
 mod store_size;
 mod tasks;
+mod tenant_administrators;
 mod upload_pace;
 mod user_changes;
 

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use crate::audit::AuditLog;
 use crate::authn::{factors, passwords};
+use crate::tenant_administrators;
 
 /// The maximum number of user accounts that one tenant may own.
 const MEMBERS_MAX: usize = 200;
@@ -81,6 +82,11 @@ pub(crate) async fn plan(
         revision,
     }) = old
     {
+        // The platform's staff must be able to disable any account at once.
+        if !disabled {
+            tenant_administrators::check_remaining(cluster, name, &user, &roles).await?;
+        }
+
         let disabled_note = if user.disabled { " (disabled)" } else { "" };
         let summary = format!(
             "change {name}{disabled_note} from {} to {new_roles}",
@@ -229,6 +235,8 @@ async fn plan_revocation(
         revision,
     } = require_user(cluster, name).await?;
     if *change == UserChange::Delete {
+        tenant_administrators::check_remaining(cluster, name, &user, &BTreeSet::new()).await?;
+
         let key = users::key(name);
         let summary = format!("delete user {name} ({})", join(&user.roles));
         let txn = Txn::new()

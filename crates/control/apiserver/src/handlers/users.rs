@@ -1,5 +1,7 @@
 //! `/v1/users`: manages users and service accounts.
 
+use std::collections::BTreeSet;
+
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -19,10 +21,10 @@ use jiff::Timestamp;
 
 use crate::authn::credentials::active_session;
 use crate::authn::factors;
-use crate::operations;
 use crate::precondition::Precondition;
 use crate::state::App;
 use crate::user_changes::{access_of, conflict_error, plan, require_user};
+use crate::{operations, tenant_administrators};
 
 /// The maximum length of a user's display name, in characters.
 const DISPLAY_LEN_MAX: usize = 100;
@@ -120,6 +122,14 @@ pub(super) async fn put(
             return Err(ApiError::invalid(
                 "service: is immutable; create another user",
             ));
+        }
+
+        if let Some(old) = &old
+            && disabled
+            && caller.tenant().is_some()
+        {
+            let no_roles = BTreeSet::new();
+            tenant_administrators::check_remaining(&app, &name, &old.value, &no_roles).await?;
         }
 
         let old_name = old
