@@ -378,9 +378,12 @@ fn merge(path: &str, base: &Value, file: &Value, live: &Value, notes: &mut Vec<S
     if file == live {
         live.clone()
     } else if file == base {
-        notes.push(format!(
-            "preserved {path}: {live} (the manifest has {file})"
-        ));
+        // The platform fills in the identity of a backup repository, so that value is nobody's change.
+        if !(file.is_null() && path.ends_with("spec.identity")) {
+            notes.push(format!(
+                "preserved {path}: {live} (the manifest has {file})"
+            ));
+        }
         live.clone()
     } else {
         notes.push(format!("changed {path}: {live} -> {file}"));

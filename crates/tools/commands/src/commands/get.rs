@@ -115,7 +115,11 @@ fn headings(kind: &KindInfo) -> Vec<String> {
 
 fn row(kind: &KindInfo, resource: &Value) -> Vec<String> {
     let created_at = text(&resource["metadata"]["created_at"]).parse();
-    let age = created_at.map_or_else(|_| "-".to_owned(), |at| format::age(Timestamp::now(), at));
+    let mut age =
+        created_at.map_or_else(|_| "-".to_owned(), |at| format::age(Timestamp::now(), at));
+    if !resource["metadata"]["deleted_at"].is_null() {
+        age += " (deleted)";
+    }
     let owner = scope(resource);
     let cells = kind.columns.iter().map(|column| column.cell(resource));
     let columns = cells.map(|cell| names::shorten_within(&owner, &cell));
