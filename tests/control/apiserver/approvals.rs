@@ -8,6 +8,7 @@ use dujiang_harness::approvals::{approval, approve_as_another, expect_awaiting};
 use dujiang_harness::browser::{Browser, PASSWORD, signed_in};
 use dujiang_harness::fleet::operation;
 use dujiang_harness::server::{DEADLINE, TestServer, data_center, problem};
+use dujiang_harness::tenants::make_cloud;
 use dujiang_store::Txn;
 use dujiang_types::Code;
 use reqwest::Method;
@@ -461,5 +462,64 @@ async fn deletion_is_rechecked_on_approval() {
             .unwrap()
             .status(),
         404
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn competing_request_waits_for_the_decision_and_its_reason() {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+    let production = json!({"spec": {"zone": "internal"}});
+    server
+        .put("/v1/environments/prod?scope=emei/web", &production)
+        .await;
+    let console = server.open_console().await;
+    let li = signed_in(&server, console, "li@emei", &["member@emei"]).await;
+    let wang = signed_in(&server, console, "wang", &["approver", "auditor"]).await;
+
+    let change = async |value: &str| {
+        let request = li.request(Method::PUT, "/v1/configs/web?scope=emei/web/prod");
+        let body = json!({"spec": {"values": {"LIMIT": value}}});
+        request.json(&body).send().await.unwrap()
+    };
+    let first = expect_awaiting(change("1").await).await.operation;
+    let refused = problem(change("2").await).await;
+    assert_eq!(refused.code, Code::AwaitingApproval);
+    assert!(refused.detail.contains(first.name()), "{refused}");
+
+    let reject = wang.request(
+        Method::POST,
+        &format!("/v1/operations/{}/reject", first.name()),
+    );
+    let rejected = reject
+        .json(&json!({"reason": "额度过低"}))
+        .send()
+        .await
+        .unwrap();
+    let rejected: Operation = rejected.json().await.unwrap();
+    assert!(
+        rejected
+            .status
+            .events
+            .last()
+            .unwrap()
+            .reason
+            .ends_with("额度过低")
+    );
+    expect_awaiting(change("2").await).await;
+
+    let history = server
+        .get("/v1/audit?object=configs/web&scope=emei/web/prod")
+        .await;
+    let history: AuditPage = serde_json::from_value(history).unwrap();
+    let users: Vec<&str> = history
+        .items
+        .iter()
+        .map(|entry| entry.user.as_str())
+        .collect();
+    assert_eq!(users, ["li@emei", "wang", "li@emei", "li@emei"]);
+    assert_eq!(
+        server.get("/v1/audit?user=li&action=resources.write").await["items"][0]["user"],
+        "li@emei"
     );
 }

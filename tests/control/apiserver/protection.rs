@@ -416,6 +416,11 @@ async fn tenant_neither_waives_a_standard_nor_directs_the_control_plane() {
     let requested = server
         .try_put("/v1/waivers/web?scope=emei/web", &json!({"spec": waiver}))
         .await;
+    let warning = requested.headers()["warning"].to_str().unwrap();
+    assert!(
+        warning.contains("nothing in the project is named web"),
+        "{warning}"
+    );
     let request = li.request(Method::POST, &approval(&expect_awaiting(requested).await));
     assert_eq!(request.send().await.unwrap().status(), 403);
 

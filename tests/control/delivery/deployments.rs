@@ -319,12 +319,31 @@ async fn protected_zone_needs_approval_and_a_member_gains_no_privilege() {
     platform.hosts.tick(&platform.server).await;
     assert_eq!(platform.running(PRODUCTION), None);
 
+    let mut changed = project();
+    changed["memory_mib"] = json!(32);
+    let later = platform.build(uploader, PRODUCTION, &changed).await;
+    let competing = problem(
+        platform
+            .promote(&member, PRODUCTION, "rollout", &later)
+            .await,
+    )
+    .await;
+    assert_eq!(competing.code, Code::AwaitingApproval, "{competing}");
+
     let approved = approver
         .request(Method::POST, &approval(&requested))
         .send()
         .await;
     platform.complete(approved.unwrap()).await;
     assert_eq!(platform.running(PRODUCTION), Some(release));
+
+    let query =
+        format!("/v1/audit?object=applications/web&scope={PRODUCTION}&action=operations.approve");
+    let entry = &platform.server.get(&query).await["items"][0];
+    assert_eq!(
+        (&entry["user"], &entry["approval"]),
+        (&json!("wang"), &json!("li"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::{CanarySample, TrackSample};
-use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::Kind as _;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
@@ -188,6 +189,16 @@ impl Case for DeliveryCase {
 
         let succeeded = operation.status.state == OperationState::Succeeded;
         if self.kind.ends_with("rollout") {
+            // The pipeline belongs to the project, but an auditor looks for the rollout in the environment.
+            let query = "/v1/audit?scope=emei/web/dev&object=applications/web&limit=1";
+            let entry = &self.server.get(query).await["items"][0];
+            assert!(
+                entry["after"]
+                    .get(OperationSpec::key(operation.name()))
+                    .is_some(),
+                "{entry}"
+            );
+
             let executed = std::mem::take(&mut self.hosts.world.state().executed);
             let commands = executed
                 .iter()

@@ -11,8 +11,13 @@ use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
+use dujiang_access::audit::{
+    AWAITING, AuditEvent, AuthMethod, CONCERNS, DONE, Entry, Head, difference,
+};
 use dujiang_access::quota::{AuditQuotas, Charge, Urgency};
+use dujiang_api::Kind as _;
+use dujiang_api::application::ApplicationSpec;
+use dujiang_api::operation::{Destination, OperationSpec, Target};
 use dujiang_control_core::audit::{DIGITS, HEAD_KEY, PREFIX, key, second_scope, with_second_scope};
 use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::error::{ApiError, ApiResult};
@@ -20,6 +25,7 @@ use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, StoreLayer, Txn, TxnOutcome, Write};
 use dujiang_types::{Code, Scope};
 use jiff::Timestamp;
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use tokio::sync::Mutex;
 
@@ -267,10 +273,11 @@ impl AuditContext {
 
     /// Builds the audit event for one store transaction of the request, by reading the records that `txn` changes and
     /// adding their old and new values. The event also notes if the change approves an operation, or leaves one
-    /// awaiting approval.
+    /// awaiting approval, and on which resources that operation acts.
     async fn event_for(&self, store: &dyn Store, txn: &Txn) -> Result<AuditEvent> {
         let mut before = Map::new();
         let mut after = Map::new();
+        let mut concerned = Vec::new();
         let mut event = self.event.clone();
         for write in &txn.writes {
             let old = store
@@ -292,17 +299,46 @@ impl AuditContext {
                 AWAITING.clone_into(&mut event.result);
             }
 
+            if let Some(operation) = &new
+                && write.key().starts_with(&OperationSpec::key(""))
+            {
+                concerned.extend(attribute(operation, &mut event));
+            }
+
             let (old, new) = difference(old, new);
             before.extend(old.map(|old| (write.key().to_owned(), old)));
             after.extend(new.map(|new| (write.key().to_owned(), new)));
         }
 
+        if !concerned.is_empty() {
+            after.insert(CONCERNS.to_owned(), concerned.into());
+        }
         Ok(AuditEvent {
             before: Value::Object(before),
             after: Value::Object(after),
             ..event
         })
     }
+}
+
+/// Returns the store keys of the resources on which a stored operation acts.
+///
+/// A rollout belongs to its pipeline's project, but changes one environment. This function therefore narrows the event's
+/// scope to that environment, whose entries the readers of the project also see.
+fn attribute(operation: &Value, event: &mut AuditEvent) -> Vec<String> {
+    let mut keys = Vec::new();
+    if let Ok(Target { kind, name, .. }) = Target::deserialize(&operation["spec"]["target"]) {
+        keys.push(format!("{kind}/{name}"));
+    }
+
+    if let Ok(destination) = Destination::deserialize(&operation["status"]["destination"]) {
+        keys.push(ApplicationSpec::key(destination.application.as_str()));
+        // The platform's scope hides the name of a caller who has no role in the tenant.
+        if !event.scope.is_platform() && event.scope.contains(&destination.environment) {
+            event.scope = destination.environment;
+        }
+    }
+    keys
 }
 
 fn json(value: &[u8]) -> Value {

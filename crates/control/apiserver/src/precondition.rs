@@ -49,9 +49,9 @@ impl Precondition {
             (Self::Revision(_) | Self::Exists, None) => {
                 conflict("the resource does not exist".to_owned())
             }
-            (Self::Absent, Some(current)) => Err(ApiError::new(
+            (Self::Absent, Some(_)) => Err(ApiError::new(
                 Code::AlreadyExists,
-                format!("the resource exists with revision {current}"),
+                "this name is already in use; choose another name",
             )),
         }
     }

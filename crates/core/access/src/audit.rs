@@ -16,6 +16,7 @@ use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
 use crate::command_line::{MASK, mask_argument, mask_script};
+use crate::member::SEPARATOR;
 
 /// The `result` of an audit entry whose request has completed.
 pub const DONE: &str = "done";
@@ -29,6 +30,10 @@ const RESTORE: &str = "store.restore";
 /// The field, in the `after` object of a `store.restore` entry, that holds the sequence number of the last entry in the
 /// backup.
 const RESUMES_AFTER: &str = "resumes_after";
+
+/// The field, in the `after` object of an entry that changes an operation, that lists the store keys of the resources on
+/// which that operation acts.
+pub const CONCERNS: &str = "concerns";
 
 /// The words that make a field of the API secret, wherever they stand in its name.
 const SECRETS: [&str; 4] = ["password", "private_key", "secret", "token"];
@@ -275,6 +280,24 @@ impl Entry {
         self.after[RESUMES_AFTER].as_u64()
     }
 
+    /// Whether `user` made the request. A name without a tenant, such as `zhao`, also stands for `zhao@jiajiang`.
+    pub fn is_by(&self, user: &str) -> bool {
+        let rest = self.user.strip_prefix(user);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(SEPARATOR))
+    }
+
+    /// Whether the request named the record with the store key `key`, changed that record, or changed an operation on it.
+    pub fn concerns(&self, key: &str) -> bool {
+        let rest = self.object.strip_prefix(key);
+        let mut targets = self.after[CONCERNS].as_array().into_iter().flatten();
+
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            || [&self.before, &self.after]
+                .iter()
+                .any(|side| side.get(key).is_some())
+            || targets.any(|target| target == key)
+    }
+
     /// The head of a chain that ends with this entry.
     pub fn head(&self) -> Head {
         Head {
@@ -502,6 +525,25 @@ mod tests {
             chain(1)[0].digest,
             "sha256:4deaee9f322576d80518ff4a57258c81b7dc0aa55a43232f2a13842d386d3680"
         );
+    }
+
+    #[test]
+    fn finds_entries_by_user_and_by_record() {
+        let approval = Head::default().next(AuditEvent {
+            object: "operations/rollout-1/approve".to_owned(),
+            before: json!({"secrets/shop": {}}),
+            after: json!({CONCERNS: ["applications/shop"]}),
+            ..event("zhao@emei")
+        });
+
+        for key in ["operations/rollout-1", "secrets/shop", "applications/shop"] {
+            assert!(approval.concerns(key), "{key}");
+        }
+        for key in ["operations/rollout", "applications/sho", "configs/shop"] {
+            assert!(!approval.concerns(key), "{key}");
+        }
+        assert!(approval.is_by("zhao") && approval.is_by("zhao@emei"));
+        assert!(!approval.is_by("zha") && !approval.is_by("zhao@em"));
     }
 
     #[test]

@@ -125,7 +125,7 @@ error_codes! {
         NoCapacity = "capacity.exhausted", 409, "No pool has the capacity for the request";
         EngineFailed = "engine.failed", 502, "The infrastructure engine is unreachable or reported an error";
         StandardViolated = "standard.violated", 409, "The request violates an enforced standard";
-        AwaitingApproval = "operation.awaiting_approval", 409, "An identical request is awaiting approval";
+        AwaitingApproval = "operation.awaiting_approval", 409, "Another request is awaiting approval";
         Rejected = "operation.rejected", 409, "The operation was rejected by a safety rule";
         Internal = "internal", 500, "Internal server error";
     }

@@ -112,10 +112,11 @@ pub fn approve(
     Ok(())
 }
 
-/// Rejects an operation that awaits approval, or withdraws it if `by` is the requester.
+/// Rejects an operation that awaits approval, or withdraws it if `by` is the requester. `explanation` may be empty.
 pub fn reject(
     operation: &mut Operation,
     by: &str,
+    explanation: &str,
     now: Timestamp,
 ) -> Result<(), InvalidTransition> {
     ensure_awaiting(operation)?;
@@ -124,7 +125,11 @@ pub fn reject(
     } else {
         (OperationState::Rejected, "rejected")
     };
-    let reason = format!("{event} by {by}; nothing was changed");
+    let reason = if explanation.is_empty() {
+        format!("{event} by {by}; nothing was changed")
+    } else {
+        format!("{event} by {by}; nothing was changed; the reason is: {explanation}")
+    };
     operation.status.finish(state, event, reason, now);
 
     Ok(())

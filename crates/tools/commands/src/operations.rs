@@ -6,7 +6,7 @@ use dujiang_api::operation::upgrade::UpgradeProgress;
 use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, Params,
 };
-use dujiang_client::Client;
+use dujiang_client::{Client, Request};
 use dujiang_release::operation::rollout_of;
 use dujiang_service::retry::Retry;
 use dujiang_types::Failure;
@@ -69,9 +69,18 @@ impl OperationArgs {
     /// Sends `action` for the operation named on the command line, and prints the result. The action is `approve`,
     /// `reject`, `pause`, `resume` or `cancel`.
     pub(crate) fn send(&self, action: &str, context: &Context) -> Result<(), Failure> {
-        let request = context
+        self.finish(self.request(action, context)?, context)
+    }
+
+    /// Returns the unsent request for `action`, so that the caller can add a body.
+    pub(crate) fn request(&self, action: &str, context: &Context) -> Result<Request, Failure> {
+        Ok(context
             .client()?
-            .operation_action(self.operation.as_str(), action);
+            .operation_action(self.operation.as_str(), action))
+    }
+
+    /// Sends a request from [`Self::request`], and prints the result.
+    pub(crate) fn finish(&self, request: Request, context: &Context) -> Result<(), Failure> {
         print(&context.call(request.json())?, self.output)
     }
 }

@@ -212,6 +212,7 @@ fn reencode(status: StatusCode, body: &[u8]) -> ApiResult<Bytes> {
         }
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Code::RequestInvalid,
         StatusCode::NOT_FOUND => Code::NotFound,
+        StatusCode::CONFLICT => Code::Rejected,
         StatusCode::SERVICE_UNAVAILABLE => Code::UnitUnavailable,
         _ => Code::EngineFailed,
     };

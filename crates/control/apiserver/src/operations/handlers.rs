@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -12,7 +13,7 @@ use dujiang_api::operation::{
 };
 use dujiang_control_core::Cluster;
 use dujiang_control_core::authz::UnauthorizedBody;
-use dujiang_control_core::body::Json;
+use dujiang_control_core::body::{self, Json};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::caller::{Caller, Operator, OperatorCertificate};
 use dujiang_control_core::error::{ApiError, ApiResult};
@@ -24,12 +25,15 @@ use dujiang_types::Code;
 use dujiang_types::headers::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
+use serde::Deserialize;
+use utoipa::ToSchema;
 
 use super::submission;
 use crate::operations::requests::decode_request;
 use crate::precondition::{WriteQuery, resource_response};
 
 const IDEMPOTENCY_KEY_LEN_MAX: usize = 200;
+const REASON_CHARS_MAX: usize = 500;
 /// The maximum number of events that a remotely driven operation may report while it is unfinished. This is enough for
 /// a drill with 100 moves.
 const EVENTS_MAX: usize = 300;
@@ -176,16 +180,45 @@ async fn approve(
     .await
 }
 
+/// The optional body of a request that rejects or withdraws an operation.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+struct OperationRejection {
+    /// Why the request is rejected, in at most 500 characters. The requester and the auditors read this text.
+    reason: String,
+}
+
 /// Rejects an operation that awaits approval. Its requester can use this to withdraw it.
 #[utoipa::path(post, path = "/v1/operations/{name}/reject", tag = "operations", params(("name" = String, Path,)),
+    request_body = Option<OperationRejection>,
     responses((status = 200, body = Operation), (status = 409, description = "Not awaiting approval")))]
 async fn reject(
     State(cluster): State<Arc<Cluster>>,
     Operator(by): Operator,
     Path(name): Path<String>,
+    content: Body,
 ) -> ApiResult<Response> {
+    let content = body::read(content).await?;
+    let rejection = if content.is_empty() {
+        OperationRejection::default()
+    } else {
+        body::parse(&content)?
+    };
+
+    let reason = rejection.reason.trim();
+    if reason.chars().count() > REASON_CHARS_MAX || reason.contains(char::is_control) {
+        return Err(ApiError::invalid(format!(
+            "reason: must be one line of at most {REASON_CHARS_MAX} characters"
+        )));
+    }
+
     update(&cluster, &name, |operation| {
-        Ok(dujiang_workflow::reject(operation, &by, cluster.now())?)
+        Ok(dujiang_workflow::reject(
+            operation,
+            &by,
+            reason,
+            cluster.now(),
+        )?)
     })
     .await
 }

@@ -1,6 +1,8 @@
 //! Admits new operations and applies four-eyes approvals. This is the only approval path of the server.
 
-use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_api::operation::{
+    Apply, Delete, Destination, Operation, OperationResponse, OperationSpec, OperationState, Params,
+};
 use dujiang_api::resource::diff::Diff;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::persons;
@@ -109,7 +111,7 @@ pub(super) async fn admit(
     let approval_ttl = needs_approval.then_some(admission.approval_ttl.unwrap_or(APPROVAL_TTL));
     if needs_approval {
         require_person(caller)?;
-        check_approval_queue(&ctx, &spec, &scope)?;
+        check_approval_queue(&ctx, &spec, admission.destination.as_ref(), &scope)?;
     }
 
     let epoch = spec
@@ -132,6 +134,7 @@ pub(super) async fn admit(
     }
     show_changes(&mut operation, admission.changes)?;
 
+    operation.status.destination = admission.destination;
     operation.metadata.scope = scope;
     dujiang_control_core::admission::admit_created(cluster, caller, operation.to_document())
         .await?;
@@ -247,30 +250,51 @@ pub(super) fn share_key(operation: &Operation) -> String {
     format!("password-shares/{}", operation.name())
 }
 
-fn check_approval_queue(ctx: &Context, spec: &OperationSpec, scope: &Scope) -> ApiResult<()> {
+/// Whether a request would change what `other` also changes: both write one resource, or both promote a release to one
+/// application. If both were approved, the later approval would fail, or would undo the earlier approval.
+fn competes(spec: &OperationSpec, destination: Option<&Destination>, other: &Operation) -> bool {
+    let is_write = |spec: &OperationSpec| spec.is::<Apply>() || spec.is::<Delete>();
+    if is_write(spec) && is_write(&other.spec) {
+        return spec.target == other.spec.target;
+    }
+
+    spec.kind == other.spec.kind
+        && destination.is_some()
+        && destination == other.status.destination.as_ref()
+}
+
+/// Fails if a request that needs approval repeats another such request, competes with another, or finds the queue full.
+fn check_approval_queue(
+    ctx: &Context,
+    spec: &OperationSpec,
+    destination: Option<&Destination>,
+    scope: &Scope,
+) -> ApiResult<()> {
     let scope = scope.clone();
     let awaiting = ctx.active(move |other| {
         other.status.state == OperationState::Awaiting && other.scope().tenant() == scope.tenant()
     });
 
-    let detail = match awaiting
-        .iter()
-        .find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params)
-    {
-        Some(other) => {
-            let detail = format!(
-                "the identical request {} is already awaiting approval",
-                other.name()
-            );
-            return Err(ApiError::new(Code::AwaitingApproval, detail));
-        }
-        None if awaiting.len() < AWAITING_MAX => {
-            return Ok(());
-        }
-        None => {
-            format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first")
-        }
-    };
+    for other in &awaiting {
+        let name = other.name();
+        let detail = if other.spec.kind == spec.kind && other.spec.params == spec.params {
+            format!("the identical request {name} is already awaiting approval")
+        } else if competes(spec, destination, other) {
+            format!(
+                "the request {name} by {} changes the same resource, and awaits approval; first have that request approved, rejected or withdrawn",
+                other.spec.requested_by
+            )
+        } else {
+            continue;
+        };
+        return Err(ApiError::new(Code::AwaitingApproval, detail));
+    }
 
-    Err(ApiError::new(Code::Rejected, detail))
+    if awaiting.len() >= AWAITING_MAX {
+        let detail = format!(
+            "{AWAITING_MAX} operations are awaiting approval; approve or reject some first"
+        );
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+    Ok(())
 }

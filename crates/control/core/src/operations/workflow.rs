@@ -49,7 +49,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{
-    Operation, OperationSpec, OperationState, Params, StepInfo, WorkflowInfo,
+    Destination, Operation, OperationSpec, OperationState, Params, StepInfo, WorkflowInfo,
 };
 use dujiang_api::resource::diff::Diff;
 use dujiang_api::resource::kind::{collect_schemas, json_schema};
@@ -167,6 +167,8 @@ pub struct Admission {
     pub summary: String,
     /// The fields that the operation will change, shown to its approver.
     pub changes: Diff,
+    /// The application that the operation changes, if that application is not the operation's target.
+    pub destination: Option<Destination>,
     /// The rule that decides whether the operation needs four-eyes approval.
     pub requirement: Requirement,
     /// How long the request may wait for approval before it expires. `None` means one day.

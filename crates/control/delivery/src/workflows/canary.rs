@@ -564,7 +564,7 @@ fn pause_if(is_gate: bool, operation: &mut Operation, now: Timestamp) {
         operation.status.log(
             "paused",
             format!(
-                "waiting for `dujiang rollout promote {}`",
+                "waiting for `dujiang rollout promote {}`, or for a promotion in the console",
                 name_of(&operation.spec.target.name)
             ),
             now,

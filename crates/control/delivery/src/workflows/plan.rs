@@ -6,7 +6,7 @@ use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::application::instances::InstanceTemplate;
 use dujiang_api::application::{Application, ApplicationSpec};
-use dujiang_api::operation::{Operation, Params};
+use dujiang_api::operation::{Destination, Operation, Params};
 use dujiang_api::resource::diff;
 use dujiang_api::resource::diff::{Diff, FieldChange};
 use dujiang_api::unit::UnitSpec;
@@ -150,6 +150,13 @@ impl Records {
     /// Returns the scope of the environment in which the stage's application runs.
     pub(super) fn environment(&self) -> Scope {
         self.stage.scope(self.pipeline.scope())
+    }
+
+    pub(super) fn destination(&self) -> Destination {
+        Destination {
+            application: self.stage.application.clone(),
+            environment: self.environment(),
+        }
     }
 
     pub(super) fn application(&self) -> ApiResult<&Application> {

@@ -144,6 +144,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         // The target is the pipeline, but the stage decides on approval.
         let admission = Admission {
             changes: plan.changes(cluster, &records).await?,
+            destination: Some(records.destination()),
             ..Admission::harmless(summary)
         };
         Ok(admission.approval(
@@ -520,6 +521,8 @@ async fn check(
         .active_application()
         .is_none_or(|application| application.spec.template() == plan.spec.template());
     name.clone_into(&mut progress.application);
+    // An automatic promotion has not passed `admit`.
+    operation.status.destination = Some(records.destination());
     progress.previous = records
         .running()
         .filter(|running| *running != records.release.id())

@@ -12,7 +12,7 @@ use dujiang_types::error::{Code, Problem};
 use dujiang_types::ids::{AppId, DcId, Epoch, HostId, RegionId, Revision, UnitId};
 use dujiang_types::keys::{RevokeHostKey, RotateKeys};
 use dujiang_types::rule::Verdict;
-use dujiang_types::scope::ScopeLevel;
+use dujiang_types::scope::{Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -255,6 +255,9 @@ pub struct OperationStatus {
     /// The required or granted approval, if the operation needs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Approval>,
+    /// The application that the operation changes, if the target is another resource, such as the pipeline of a rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<Destination>,
     /// The step being run or undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<CurrentStep>,
@@ -270,6 +273,15 @@ pub struct OperationStatus {
     /// The progress or the result that the workflow has recorded. Its format depends on the workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Value>,
+}
+
+/// The application to which an operation delivers a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Destination {
+    /// The id of the application, which may not exist yet.
+    pub application: AppId,
+    /// The environment of the application.
+    pub environment: Scope,
 }
 
 impl OperationStatus {

@@ -54,9 +54,12 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct List {
-    /// Filter by user
+    /// Filter by user; NAME also matches NAME@TENANT
     #[arg(long)]
     user: Option<String>,
+    /// Filter by resource, with the operations on that resource and their approvals, e.g. applications/shop
+    #[arg(long, value_name = "PLURAL/NAME")]
+    object: Option<String>,
     /// Filter by action, e.g. operations.create
     #[arg(long)]
     action: Option<String>,
@@ -183,6 +186,7 @@ fn search(args: &List, context: &Context, entries: &mut Vec<Entry>) -> Result<()
         let mut request = page_request(&client, limit - entries.len(), before);
         for (name, value) in [
             ("user", args.user.as_deref()),
+            ("object", args.object.as_deref()),
             ("action", args.action.as_deref()),
             ("result", args.result.as_deref()),
             ("period", args.period.as_ref().map(Period::as_str)),
