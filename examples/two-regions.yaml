@@ -223,11 +223,11 @@ spec:
 ---
 kind: Project
 metadata: { name: loans, scope: emei }
-spec: { display: Loan origination }
+spec: { display: 贷款受理 }
 ---
 kind: Project
 metadata: { name: mobile, scope: qingshen }
-spec: { display: Mobile banking }
+spec: { display: 手机银行 }
 ---
 kind: Environment
 metadata: { name: dev, scope: emei/loans }

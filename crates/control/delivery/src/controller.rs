@@ -263,6 +263,7 @@ async fn promote_automatically(
                 stage.name.clone(),
                 StageRecord {
                     outcome: StageOutcome::Superseded,
+                    cancelled_by: None,
                     operation: None,
                     at: cluster.now(),
                 },
@@ -391,6 +392,7 @@ async fn record_failure(cluster: &Cluster, operation: &Operation) -> ApiResult<(
         StageRecord {
             outcome,
             operation: Some(operation.name().to_owned()),
+            cancelled_by: operation.status.cancelled_by.clone(),
             at: failure.at,
         },
     );

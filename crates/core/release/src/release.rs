@@ -130,6 +130,9 @@ pub struct StageRecord {
     pub outcome: StageOutcome,
     /// The operation that decided the outcome, if there was such an operation.
     pub operation: Option<String>,
+    /// The user who cancelled the rollout, if a cancellation is why the outcome is `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_by: Option<String>,
     /// When the outcome was recorded.
     #[schema(value_type = String, format = DateTime)]
     pub at: Timestamp,

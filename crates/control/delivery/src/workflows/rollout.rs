@@ -721,6 +721,7 @@ fn record(
         stage.to_owned(),
         StageRecord {
             outcome,
+            cancelled_by: None,
             operation: Some(operation.name().to_owned()),
             at: ctx.cluster.now(),
         },

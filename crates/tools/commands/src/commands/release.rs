@@ -230,10 +230,13 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
                 Some(_) => " (drill failed)",
                 None => "",
             };
-            format!(
-                "{stage}: {}{drill}",
-                json!(record.outcome).as_str().unwrap_or_default()
-            )
+            match &record.cancelled_by {
+                Some(user) => format!("{stage}: cancelled by {user}{drill}"),
+                None => format!(
+                    "{stage}: {}{drill}",
+                    json!(record.outcome).as_str().unwrap_or_default()
+                ),
+            }
         }));
         let commit = format!("{:.12}", spec.provenance.commit);
         let digest = format!("{:.19}", spec.digest);
