@@ -23,10 +23,19 @@ const CUSTOMER = {
     { ...LOAN, outstanding: '0.00', is_credit_line: true },
   ],
 };
+const POSTING = '0199f3a2-7c41-7d10-8b2e-5f6a9c0d1e23';
+const ENTRY = { day: '2027-01-03', at: '2027-01-03T06:05:00Z', posting: POSTING, balance: '500.00' };
+/** The pages of the statement, by their cursor. */
+const STATEMENT = {
+  '': { entries: [{ ...ENTRY, kind: 'transfer', text: '贷款发放', amount: '400.00', counterparty: { account: CHEN, name: '陈志强' } }], next_before: 2 },
+  2: { entries: [{ ...ENTRY, kind: 'deposit', text: '', amount: '100.00' }], next_before: null },
+};
 
-const { page, runSteps } = await launch(SITE, dir);
+const { page, checkPage, runSteps } = await launch(SITE, dir);
 let isSignedIn = true;
 let losesResponse = false;
+/** The problem with which the bank refuses a transfer. */
+let problem;
 let outcome = { state: 'in_transit' };
 /** The idempotency keys of the transfers that have reached the bank. */
 let keys = [];
@@ -37,13 +46,15 @@ await page.route('**/mobile/**', (route, request) => {
   if (!pathname.includes('/api/')) return route.fulfill({ path: STATIC + (pathname.split('/').pop() || 'index.html') });
   if (!isSignedIn) return answer(401, { code: 'token.required' });
   if (pathname.endsWith('/customer')) return answer(200, CUSTOMER);
-  if (pathname.endsWith('/statement')) return answer(200, { entries: [] });
+  if (pathname.endsWith('/statement')) return answer(200, STATEMENT[searchParams.get('before') ?? '']);
   if (pathname.endsWith('/payee')) {
     const { account, name } = Object.fromEntries(searchParams);
     if (name && name !== HOLDERS[account]) return answer(422, { code: 'account.name_mismatch' });
     return answer(200, { account, masked_name: `${HOLDERS[account][0]}**` });
   }
   if (request.method() === 'GET') return answer(200, outcome);
+
+  if (problem) return answer(422, problem);
 
   keys.push(request.headers()['idempotency-key']);
   if (!losesResponse) return answer(202, { posting: 'p', state: 'in_transit' });
@@ -59,12 +70,12 @@ async function signIn() {
   await page.locator('body[aria-busy=false]').waitFor();
 }
 
-async function enterTransfer(to = WANG) {
+async function enterTransfer(to = WANG, amount = '12.50') {
   keys = [];
   await page.locator('nav a[href="#transfer"]').click();
   await page.locator('#payees button').click();
   await page.locator('input[name=to]').fill(to);
-  await page.locator('input[name=amount]').fill('12.50');
+  await page.locator('input[name=amount]').fill(amount);
   await page.locator('#next').click();
 }
 
@@ -74,6 +85,48 @@ await runSteps({
     await shows('#loans li', '¥1,317.64 overdue');
     await shows('#loans li', 'Credit line of ¥30,000.00');
     await shows('#available', '¥300.00');
+  },
+
+  async 'shows the own account number, and the statement back to the opening'() {
+    await shows('#account', '1111 1111 1111 1111 11');
+    await page.locator('nav a[href="#statement"]').click();
+    await page.locator('body[aria-busy=false]').waitFor();
+    await shows('#entries li', new RegExp(`^Transfer received.*From 陈志强 0399 6000 0000 0000 31Note: 贷款发放.*Jan 2027.*:05:00.*${POSTING}`));
+    await page.locator('#earlier').click();
+    await shows('#entries li', /^Cash deposit/);
+    await shows('#first-entry', 'since the account was opened');
+    await checkPage('mobile-statement');
+  },
+
+  async 'reads an amount as a customer types it'() {
+    const cases = [
+      ['12,50', '#message', 'Enter an amount above zero'],
+      ['0.005', '#message', 'at most 2 decimal places'],
+      ['0', '#message', 'Enter an amount above zero'],
+      [' ￥１，２５０。５ 元', '#paying', '¥1,250.50'],
+    ];
+    for (const [typed, selector, expected] of cases) {
+      await enterTransfer(WANG, typed);
+      await shows(selector, expected);
+    }
+    await page.locator('#cancel').click();
+  },
+
+  async 'explains a refusal in the language of the customer'() {
+    await page.locator('#language').click();
+    for (const [code, expected] of [['account.limit_exceeded', /^金额超出账户限额。[^a-z]*$/], ['posting.torn', /代码 posting\.torn。$/]]) {
+      problem = { code, detail: 'an integer from 1 to 10^15 minor units' };
+      await enterTransfer();
+      await page.locator('#send').click();
+      await shows('#message', expected);
+    }
+    await checkPage('mobile-refusal-zh');
+    await page.locator('nav a[href="#statement"]').click();
+    await shows('#entries li', /^转账收入.*附言：贷款发放/);
+    await checkPage('mobile-statement-zh');
+
+    problem = undefined;
+    await page.locator('#language').click();
   },
 
   async 'refuses the name of a saved payee with another number'() {

@@ -278,6 +278,16 @@ class MobileApi(unittest.TestCase):
         self.assertEqual((response.status_code, response.headers["Idempotency-Outcome"]), (422, "unknown"))
         bank.assert_called_once_with("GET", f"accounts/039960000000000031/payee?{urlencode({'name': '王建国'})}")
 
+    def test_statement_continues_before_the_cursor(self):
+        entry = {"kind": "transfer", "text": "Tea", "posting": "p", "counterparty": {"account": "2"}}
+        amounts = {"amount": history.cny(-1250), "balance_after": history.cny(100)}
+        bank = self.bank({"entries": [entry | amounts | {"booking_day": "2027-01-04", "created_at": "2027-01-03T15:00:00Z"}], "next_before": 7})
+        response = self.phone.get(f"/mobile/api/accounts/{'0' * 18}/statement?before=9%26limit=1", headers=self.headers)
+
+        bank.assert_called_once_with("GET", f"accounts/{'0' * 18}/entries?before=9%26limit%3D1")
+        shown = entry | {"amount": "-12.50", "balance": "1.00", "day": "2027-01-04", "at": "2027-01-03T15:00:00Z"}
+        self.assertEqual(response.json, {"entries": [shown], "next_before": 7})
+
     def describe_loan(self, schedule: list[tuple[str, int, int]], due_minor: int = 0, days_overdue: int = 0) -> dict:
         unpaid = {"principal_paid_minor": 0, "interest_paid_minor": 0}
         rows = [{"due": due, "principal_minor": principal, "interest_minor": interest} | unpaid for due, principal, interest in schedule]

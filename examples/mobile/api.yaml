@@ -76,6 +76,17 @@ spec:
               description: The posting
               content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
             default: { description: A problem document (RFC 9457), content: { application/problem+json: {} } }
+      /v1/accounts/{account}/entries:
+        get:
+          summary: Returns the entries back to the account's opening, newest first, with their counterparties
+          description: Requires the scope accounts:read.
+          parameters:
+            - { name: account, in: path, required: true, schema: { type: string, pattern: "^[0-9]{18}$" } }
+            - { name: before, in: query, schema: { type: integer } }
+            - { name: limit, in: query, schema: { type: integer } }
+          responses:
+            "200": { description: A page of entries, content: { application/json: {} } }
+            default: { description: A problem document (RFC 9457), content: { application/problem+json: {} } }
       /v1/accounts/{account}/statement:
         get:
           summary: Returns the entries of a period, with running balances

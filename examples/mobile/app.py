@@ -6,7 +6,6 @@ browser signs in (sign_in.py) and sends a session cookie. Amounts are decimal st
 """
 
 import contextlib
-import datetime
 import http.client
 import json
 import os
@@ -15,6 +14,7 @@ import threading
 import unicodedata
 import uuid
 from decimal import Decimal
+from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
 import flask
@@ -35,7 +35,6 @@ FORWARDED_HEADERS = ("Idempotency-Key", "traceparent", "tracestate")
 # The bank's currencies that do not have two decimal places.
 DECIMAL_PLACES = {"JPY": 0, "KRW": 0, "VND": 0, "BHD": 3, "KWD": 3}
 PAYEES_TTL_S = 60
-STATEMENT_DAYS = 40
 
 SAVE_PAYEE = """
     INSERT INTO payees (account, payee, holder, amount) VALUES (%s, %s, %s, %s) ON CONFLICT (account, payee)
@@ -163,6 +162,12 @@ def describe_loan(account):
     return description
 
 
+def describe_entry(entry: dict[str, Any]) -> dict[str, Any]:
+    description = {name: entry.get(name) for name in ("kind", "text", "counterparty", "posting")}
+    amounts = {"amount": to_decimal(entry["amount"]), "balance": to_decimal(entry["balance_after"])}
+    return description | amounts | {"day": entry["booking_day"], "at": entry["created_at"]}
+
+
 @app.url_value_preprocessor
 def check_account(_endpoint, values):
     if values and "account" in values and not re.fullmatch("[0-9]{18}", values["account"]):
@@ -216,19 +221,10 @@ def get_account(account):
 
 @app.get("/mobile/api/accounts/<account>/statement")
 def get_statement(account):
-    """The entries of the last weeks, newest first."""
-    today = datetime.date.today()
-    # After the evening's cut-off in China, the booking day is up to two days ahead of a host that keeps UTC.
-    last_day = today + datetime.timedelta(2)
-    cursor = {"from": today - datetime.timedelta(STATEMENT_DAYS), "after": 0}
-    entries = []
-    while cursor:
-        part = read_bank(f"accounts/{account}/statement?from={cursor['from']}&after={cursor['after']}&to={last_day}&limit=1000")
-        for entry in part["entries"]:
-            amounts = {name: to_decimal(entry[name]) for name in ("amount", "balance")}
-            entries.append({"day": entry["booking_day"], "kind": entry["kind"], "text": entry["text"]} | amounts)
-        cursor = part.get("next")
-    return respond({"entries": entries[::-1]})
+    """One page of entries, newest first. `next_before` is the query parameter `before` of the next, earlier page."""
+    before = flask.request.args.get("before")
+    page = read_bank(f"accounts/{account}/entries" + (f"?{urlencode({'before': before})}" if before else ""))
+    return respond({"entries": [describe_entry(entry) for entry in page["entries"]], "next_before": page.get("next_before")})
 
 
 @app.get("/mobile/api/payee")

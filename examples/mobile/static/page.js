@@ -1,5 +1,6 @@
 /** The mobile bank's page. The URL's fragment selects the view. */
-import { KINDS, TEXTS } from "./texts.js";
+import { readAmount } from "./amount.js";
+import { KINDS, REFUSALS, TEXTS } from "./texts.js";
 
 const VIEWS = ["welcome", "home", "statement", "transfer", "confirmation", "receipt"];
 /** The types of postings whose narrative a person has written. The bank's own narratives are technical, and only in English. */
@@ -11,14 +12,6 @@ const PENDING = "pending-transfer";
 /** The last transfer that the bank has accepted, with its state. */
 const RECEIPT = "receipt";
 const SYMBOLS = { in_transit: "…", completed: "✓", reversed: "✕" };
-/** The texts for the bank's error codes. */
-const REFUSALS = {
-  "account.insufficient_funds": "insufficientFunds",
-  "account.number_invalid": "numberInvalid",
-  "account.not_found": "accountNotFound",
-  "account.name_mismatch": "nameMismatch",
-  "account.blocked": "accountBlocked",
-};
 
 const element = (id) => document.getElementById(id);
 const form = element("transfer");
@@ -30,7 +23,8 @@ let account, receipt, message;
 /** The transfer that the confirmation shows: `{ from, key, transfer, maskedName }`. */
 let draft;
 let isWaiting = false;
-let entries = [];
+/** The entries that have been loaded, and the cursor of the earlier ones. */
+let statement = { entries: [] };
 
 const translate = (pair) => pair[language === "zh" ? 1 : 0];
 const text = (key, ...values) => translate(TEXTS[key]).replace(/\{(\d)\}/g, (_, index) => values[index]);
@@ -39,6 +33,7 @@ const grouped = (number) => number.replace(/\d{4}(?=\d)/g, "$& ");
 const pause = () => new Promise((resolve) => setTimeout(resolve, RETRY_MS));
 const isPending = () => sessionStorage.getItem(PENDING) !== null;
 const date = (day) => new Date(day).toLocaleDateString(locale(), { dateStyle: "medium", timeZone: "UTC" });
+const time = (at) => new Date(at).toLocaleString(locale(), { dateStyle: "medium", timeStyle: "medium" });
 
 /** Formats a decimal string, which Intl does without converting it to a float. */
 function money(amount, currency, signDisplay = "auto") {
@@ -59,10 +54,22 @@ function list(id, rows) {
   element(id).replaceChildren(...(rows.length ? rows : [create("li", create("small", text("none")))]));
 }
 
-function entryRow({ day, kind, text: narrative, amount, balance }) {
-  const title = (WRITTEN_BY_PEOPLE.includes(kind) && narrative) || translate(KINDS[kind] ?? KINDS.other);
-  const node = row(title, date(day), money(amount, account.currency, "always"), money(balance, account.currency));
-  node.lastChild.classList.toggle("credit", !amount.startsWith("-"));
+/** The title is always the bank's type of posting. A payer writes the note, so the note must not pass for the bank's words. */
+function entryRow({ day, at, kind, text: narrative, counterparty, posting, amount, balance }, isDetailed) {
+  const isCredit = !amount.startsWith("-");
+  const title = KINDS[kind === "transfer" ? `transfer_${isCredit ? "in" : "out"}` : kind] ?? KINDS.other;
+  const party = counterparty && [counterparty.name, grouped(counterparty.account)].filter(Boolean).join(" ");
+  const details = [
+    party && text(isCredit ? "entryFrom" : "entryTo", party),
+    WRITTEN_BY_PEOPLE.includes(kind) && narrative && text("entryNote", narrative),
+    isDetailed ? `${time(at)} · ${text("entryBooked", date(day))}` : date(day),
+    isDetailed && `${text("reference")} ${posting}`,
+  ];
+
+  const node = row(translate(title), "", money(amount, account.currency, "always"), text("entryBalance", money(balance, account.currency)));
+  node.classList.add("entry");
+  node.lastChild.classList.toggle("credit", isCredit);
+  node.append(create("div", ...details.filter(Boolean).map((detail) => create("small", detail))));
   Object.assign(node.dataset, { day, text: narrative, amount });
   return node;
 }
@@ -126,7 +133,7 @@ function renderCustomer() {
   list("loans", customer.loans.map(loanRow));
   if (!account) return;
 
-  const option = ({ account: number }) => new Option(text("currentAccount", number.slice(-4)), number, false, number === account.account);
+  const option = ({ account: number }) => new Option(text("currentAccount", grouped(number)), number, false, number === account.account);
   element("account").replaceChildren(...customer.accounts.map(option));
   element("account").disabled = customer.accounts.length < 2;
   element("account").ariaLabel = text("account");
@@ -135,8 +142,10 @@ function renderCustomer() {
   element("available").hidden = account.available === account.balance;
   element("available").textContent = text("available", money(account.available, account.currency));
   element("payees").replaceChildren(...account.payees.map(payeeButton));
-  list("latest", entries.slice(0, LATEST_ENTRIES).map(entryRow));
-  list("entries", entries.map(entryRow));
+  list("latest", statement.entries.slice(0, LATEST_ENTRIES).map((entry) => entryRow(entry, false)));
+  list("entries", statement.entries.map((entry) => entryRow(entry, true)));
+  element("earlier").hidden = statement.next_before == null;
+  element("first-entry").hidden = statement.next_before != null;
   if (draft) renderConfirmation();
   if (receipt) renderReceipt();
 }
@@ -177,8 +186,9 @@ async function request(path, options) {
   }
 }
 
-function refusal({ code, detail }) {
-  return { key: REFUSALS[code] ?? "rejected", detail };
+/** The bank's own explanation is for programmers, and only in English. */
+function refusal({ code }) {
+  return { key: REFUSALS[code] ?? "rejected", detail: code };
 }
 
 /** The number of the latest call of `load`. An earlier call that finishes later must not show its older data. */
@@ -190,16 +200,28 @@ async function load() {
   const holdings = await request("api/customer");
   const accounts = holdings.ok ? holdings.body.accounts : [];
   const selected = accounts.find((candidate) => candidate.account === element("account").value) ?? accounts[0];
-  const statement = selected && (await request(`api/accounts/${selected.account}/statement`));
+  const newest = selected && (await request(`api/accounts/${selected.account}/statement`));
   if (number !== latestLoad) return;
 
   if (message?.key === "unavailable") message = undefined;
-  const failed = [holdings, statement].find((response) => response && !response.ok);
+  const failed = [holdings, newest].find((response) => response && !response.ok);
   if (failed && failed.status !== 401) message = refusal(failed.body);
   customer = failed ? null : holdings.body;
   account = selected;
-  entries = statement?.body.entries ?? [];
+  statement = newest?.ok ? newest.body : { entries: [] };
   document.body.ariaBusy = "false";
+  render();
+}
+
+async function loadEarlier() {
+  const shown = statement;
+  const { ok, status, body } = await request(`api/accounts/${account.account}/statement?before=${shown.next_before}`);
+  // A reload or a second tap has replaced the entries that this page continues.
+  if (statement !== shown) return;
+
+  message = ok || status === 401 ? undefined : refusal(body);
+  if (status === 401) customer = null;
+  if (ok) statement = { ...body, entries: [...shown.entries, ...body.entries] };
   render();
 }
 
@@ -215,7 +237,13 @@ async function waitFor(path, options) {
 
 /** Asks the bank who holds the account in the form, and shows the confirmation. No money moves. */
 async function prepare() {
-  const transfer = { ...Object.fromEntries(new FormData(form)), currency: account.currency };
+  const { amount, refusal: mistake } = readAmount(form.elements.amount.value, account.currency);
+  if (mistake) {
+    message = mistake;
+    return render();
+  }
+
+  const transfer = { ...Object.fromEntries(new FormData(form)), amount, currency: account.currency };
   const from = account.account;
   const response = await waitFor(`api/payee?${new URLSearchParams({ account: transfer.to, name: transfer.name })}`);
   if (response.ok) {
@@ -292,6 +320,7 @@ form.addEventListener("submit", (event) => {
   prepare();
 });
 element("send").addEventListener("click", send);
+element("earlier").addEventListener("click", loadEarlier);
 element("cancel").addEventListener("click", () => {
   message = isPending() ? { key: "outcomeUnknown" } : undefined;
   sessionStorage.removeItem(PENDING);
