@@ -148,7 +148,6 @@ export function cloudScenario(page, checkPage) {
 
     async 'removes a member'() {
       await navigate('Members');
-      await button('Manage…').click();
       await button('Remove member…').click();
       await button('Remove member').click();
       await page.getByText('No items.').waitFor();
@@ -164,6 +163,7 @@ export function cloudScenario(page, checkPage) {
       await heading('Apply environments/web (leshan/loans/web)').waitFor();
       await page.getByRole('row', { name: 'spec.zone – "dmz"' }).waitFor();
       await checkPage('apply-operation');
+      await button('Withdraw…').click();
       await button('Withdraw').click();
       await page.locator('.page-header').getByText('Cancelled').waitFor();
     },

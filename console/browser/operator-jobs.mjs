@@ -85,17 +85,23 @@ await runSteps({
     await link('unit-1').click();
     await perform('恢复', async () => {
       await dialog.getByLabel('副本库名称').fill('inquiry');
-      await dialog.getByLabel('恢复至').fill('2099-01-01T00:00');
+      await dialog.getByLabel('恢复至').fill('2099年1月1日');
       await submit();
-      await dialog.getByRole('alert').getByText('是未来的时间').waitFor();
+      await dialog.getByRole('alert').getByText('允许范围：不晚于').waitFor();
+      await dialog.getByLabel('恢复至').fill('２０２０/1/3 9:30');
+      await submit();
+      await dialog.getByRole('alert').getByText('2020-01-03 09:30:00 UTC+8').waitFor();
       await checkPage('operator-restore-error');
       await dialog.getByLabel('恢复至').clear();
     });
     await shows('副本库 inquiry 包含 unit-1');
+    await link('unit-1').click();
+    await button('删除副本库…').click();
+    await heading('删除副本库：inquiry').waitFor();
+    await button('取消').click();
   },
 
   async '5. moves a unit and reads the evidence'() {
-    await link('unit-1').click();
     await button('迁移…').first().click();
     await dialog.locator('[value=b]').check();
     await submit();
@@ -123,6 +129,8 @@ await runSteps({
     await perform('停止调度');
     assert.equal((await read('hosts/c')).status.phase, 'cordoned');
     await link('c').click();
+    await button('恢复调度…').waitFor();
+    assert.equal(await button('停止调度…').count(), 0);
     await perform('恢复调度');
   },
 
@@ -144,9 +152,12 @@ await runSteps({
     await switchUser('wang', 'li');
     await button('审批…').click();
     await dialog.getByText('在一小时内通过 psql 写入 unit-1：更正工单 4711').waitFor();
-    await button('拒绝').click();
+    await button('拒绝…').click();
+    await dialog.getByLabel('原因').fill('工单尚未复核');
+    await submit();
     await page.getByRole('table').getByRole('link', { name: '授予写权限 unit-1' }).click();
     await hasState('已拒绝');
+    await shows('工单尚未复核');
     await checkText('rejection');
   },
 

@@ -323,7 +323,8 @@ const steps = {
       .getByRole('listitem');
     await silence.getByText(/^Silenced by zhang until .*: disk replacement$/).waitFor();
     await checkPage('alerts');
-    await silence.getByRole('button', { name: 'Expire' }).click();
+    await silence.getByRole('button', { name: 'Expire…' }).click();
+    await button('Expire').click();
     await silence.waitFor({ state: 'detached' });
     await page.getByRole('link', { name: 'Runbook' }).first().click();
     await page.getByRole('article').getByRole('heading', { level: 1 }).waitFor();

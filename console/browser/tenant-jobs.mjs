@@ -167,7 +167,7 @@ await runSteps({
 
   async '6. rolls back a release'() {
     await button('回滚…').click();
-    await heading('回滚 loans-2 → loans-1').waitFor();
+    await heading('回滚：loans-2 → loans-1').waitFor();
     await submit('回滚');
     await finishOperation('rollback');
     assert.equal((await read('applications/loans')).spec.env.VERSION, '1');
@@ -217,7 +217,7 @@ await runSteps({
   async '9. reads an invoice'() {
     await navigate('概览');
     await link('2026-01').click();
-    await row(new RegExp(`^${DEV} CPU .* 89.28$`)).waitFor();
+    await row(new RegExp(`^${DEV} CPU first 744.0000 核·小时 0.12 89.28$`)).waitFor();
     await checkPage('tenant-invoice');
   },
 

@@ -63,7 +63,8 @@ const steps = {
     secrets.first = await createUser('wang', 'Operator');
     assert.equal(await page.getByRole('row', { name: /wang/ }).count(), 0);
     await navigate('Operations');
-    await queued('zhao').getByRole('button', { name: 'Withdraw' }).click();
+    await queued('zhao').getByRole('button', { name: 'Withdraw…' }).click();
+    await button('Withdraw').click();
     await page.getByRole('row', { name: /Create user zhao.*Cancelled/ }).waitFor();
     await page.getByText('Create user wang (Operator)').waitFor();
     assert(await queued('wang').getByRole('button', { name: 'Review…' }).isDisabled());
@@ -77,6 +78,8 @@ const steps = {
     await button('Sign in').click();
     await navigate('Operations');
     await queued('qian').getByRole('button', { name: 'Review…' }).click();
+    await button('Reject…').click();
+    await page.getByLabel('Reason').fill('No ticket');
     await button('Reject').click();
     await page.getByRole('row', { name: /Create user qian.*Rejected/ }).waitFor();
     await button('Review…').click();
@@ -110,7 +113,9 @@ const steps = {
         return (await fetch('/v1/status', { headers, credentials: 'omit' })).status;
       }, token);
     assert.equal(await status(), 200);
-    await button('Revoke reports').click();
+    await button('Revoke…').click();
+    await heading('Revoke: reports').waitFor();
+    await button('Revoke').click();
     await page.getByRole('dialog').getByText('No items.').waitFor();
     assert.equal(await status(), 401);
   },

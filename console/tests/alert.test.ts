@@ -1,6 +1,6 @@
 /** Tests alert ordering, runbook links and silence matching. */
 import { expect, test } from 'vitest';
-import { activeAlerts, asRuleGroup, findSilence, identifyingLabels, runbookOf } from '../src/model/alert';
+import { activeAlerts, asRuleGroup, findSilence, identifyingLabels, logsPath, runbookOf, subjectsOf } from '../src/model/alert';
 import type { Alert, Rule, Silence } from '../src/model/prometheus';
 
 const alert = (severity: string, activeAt: string, state: Alert['state'] = 'firing'): Alert => {
@@ -56,4 +56,12 @@ test('matches silences despite external labels', () => {
 test('a tenant’s alerts come from Alertmanager', () => {
   const group = asRuleGroup([{ labels: { alertname: 'UnitNotServing', severity: 'critical' }, status: { silencedBy: [] } }]);
   expect(activeAlerts([group], 'firing').map(({ rule, tone }) => [rule.name, tone])).toEqual([['UnitNotServing', 'critical']]);
+});
+
+test('links to the logs from before the alert, and to the report with its cause', () => {
+  const [activeAt, now] = ['2027-01-03T09:00:00Z', Date.parse('2027-01-03T09:05:00Z')];
+  expect(logsPath({ labels: { unit: 'unit-1', dc: 'a' }, activeAt }, now)).toBe('/explore?last=20m&unit=unit-1');
+  expect(logsPath({ labels: { application: 'shop' }, activeAt }, now)).toBe('/explore?last=20m&logs=process%3Dshop');
+  expect(logsPath({ labels: { dc: 'a', target_dc: 'b' }, activeAt: '' }, now)).toBe('/explore?last=15m&dc=b&level=warn');
+  expect(subjectsOf({ alertname: 'LockWaitLong', unit: 'unit-1' }).map(({ href }) => href)).toEqual(['/units/unit-1?health=blocking']);
 });

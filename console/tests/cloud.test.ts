@@ -1,7 +1,7 @@
 /** Tests tenancy, amounts, capacity and the flow matrix. */
 import { expect, test } from 'vitest';
-import type { Environment, FlowRule, Pool } from '../src/api/generated';
-import { compareAmounts, daysOfMonth, formatAmount, sharedApplication } from '../src/model/billing';
+import type { CostReport, Environment, FlowRule, Pool } from '../src/api/generated';
+import { asInvoiced, compareAmounts, daysOfMonth, formatAmount, sharedApplication } from '../src/model/billing';
 import { activeRules, capacityBySite, rulesBetween } from '../src/model/cloud';
 import { resultPath } from '../src/model/routes';
 import { administeredTenants, idOf, isTenantUser, isWithin, labelOf, messageWithNames, outermost, withNames } from '../src/model/scope';
@@ -85,4 +85,10 @@ test('tells a share of an application from an environment', () => {
   expect(sharedApplication('applications/bank')).toBe('bank');
   // A tenant may be called `applications`.
   for (const environment of ['emei/loans/dev', 'applications/loans/dev']) expect(sharedApplication(environment)).toBeUndefined();
+});
+
+test('a report’s totals are the sums of its rounded lines', () => {
+  const lines = [['cpu', '1000.01'], ['cpu', '0.01'], ['memory', '0.01']].map(([meter, amount]) => ({ meter, amount }));
+  const { total, meters } = asInvoiced({ total: '1000.015', lines } as CostReport);
+  expect([total, meters['cpu'], meters['storage']]).toEqual(['1000.03', '1000.02', '0.00']);
 });

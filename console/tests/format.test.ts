@@ -1,6 +1,7 @@
 /** Tests number, duration and size formatting. */
 import { expect, test } from 'vitest';
-import { durationFormatter, formatBytes, formatNumber, formatOffset } from '../src/model/format';
+import { durationFormatter, formatBytes, formatNumber, formatOffset, withLocalTimes } from '../src/model/format';
+import { readTime } from '../src/model/typed';
 
 test('rounds numbers', () => {
   expect([0, 0.314, 4.25, 99.6, 1_234_567].map(formatNumber)).toEqual(['0', '0.31', '4.3', '100', '1 234 567']);
@@ -18,4 +19,11 @@ test('formats sizes like the CLI', () => {
 
 test('keeps milliseconds in offsets', () => {
   expect(formatOffset(41.4)).toBe('+0.041');
+});
+
+test('shows the times of a message as local times that can be typed back, except in commands', () => {
+  const time = '2027-01-03T01:30:05.250Z';
+  expect(readTime(withLocalTimes(time))).toBe(time);
+  expect(withLocalTimes(time)).toMatch(/^2027-01-0\d \d\d:\d\d:05\.250 UTC/);
+  for (const kept of [`run \`date ${time}\``, `use --to ${time}`, '2027-13-45T01:30:05Z']) expect(withLocalTimes(kept)).toBe(kept);
 });

@@ -44,11 +44,12 @@ function serveBuild(context, dist) {
   );
 }
 
-export async function launch(url, dir, { language = 'en' } = {}) {
+/** The page may send requests only to `url` and to `otherOrigins`. */
+export async function launch(url, dir, { language = 'en', otherOrigins = [] } = {}) {
   await mkdir(dir, { recursive: true });
   await rm(join(dir, FAILURE_SCREENSHOT), { force: true });
   const browser = await chromium.launch({ executablePath: CHROMIUM, args: CHROMIUM_FLAGS });
-  const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: LOCALES[language], reducedMotion: 'reduce' });
+  const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: LOCALES[language], timezoneId: 'Asia/Shanghai', reducedMotion: 'reduce' });
   context.setDefaultTimeout(TIMEOUT_MS);
   if (process.env.CONSOLE_DIST) await serveBuild(context, process.env.CONSOLE_DIST);
   const page = await context.newPage();
@@ -59,7 +60,7 @@ export async function launch(url, dir, { language = 'en' } = {}) {
     if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) problems.push(message.text());
   });
   page.on('request', (request) => {
-    if (!/^(data|blob):/.test(request.url()) && !request.url().startsWith(url)) problems.push(`external request to ${request.url()}`);
+    if (!['data:', 'blob:', url, ...otherOrigins].some((start) => request.url().startsWith(start))) problems.push(`external request to ${request.url()}`);
   });
   const screenshotFailure = () => page.screenshot({ path: join(dir, FAILURE_SCREENSHOT), fullPage: true });
 

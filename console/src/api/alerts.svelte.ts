@@ -1,5 +1,5 @@
 /** Alerts from Prometheus and silences from Alertmanager, polled once for all pages. */
-import { activeAlerts, asRuleGroup, findSilence } from '../model/alert';
+import { activeAlerts, asRuleGroup, findSilence, isHeartbeat } from '../model/alert';
 import type { Alert, AlertmanagerAlert, Labels, RuleGroup, Silence } from '../model/prometheus';
 import { get, send } from './http';
 import { live } from './live.svelte';
@@ -29,7 +29,7 @@ class AlertStore {
   readonly warnings = new Query<string[]>();
   readonly firing = $derived(activeAlerts(this.rules.value ?? [], 'firing'));
   /** Without the silenced alerts and the heartbeat, which always fires. */
-  readonly actionable = $derived(this.firing.filter(({ alert }) => alert.labels['severity'] !== 'heartbeat' && !this.silenceOf(alert)));
+  readonly actionable = $derived(this.firing.filter((active) => !isHeartbeat(active) && !this.silenceOf(active.alert)));
 
   /** Polls until the returned function is called. */
   start(): () => void {

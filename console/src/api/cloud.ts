@@ -1,4 +1,5 @@
 /** Requests for the cloud's resources and cost estimates. */
+import { asInvoiced } from '../model/billing';
 import { type Resource, toDraft } from '../model/resource';
 import { queryString } from '../model/routes';
 import type {
@@ -50,11 +51,11 @@ export async function listKinds<Plural extends keyof Kinds>(...plurals: Plural[]
 
 /** Returns the new resource, or the operation that awaits approval. */
 export const createResource = (plural: string, scope: string, name: string, spec: unknown): Promise<Resource> =>
-  putResource(plural, { metadata: { name, scope }, spec }, undefined, false);
+  putResource(plural, { metadata: { name, scope }, spec }, undefined);
 
 /** Changes some fields of a spec. Returns the resource, or the operation that awaits approval. */
 export const updateSpec = (plural: string, resource: Resource, change: object): Promise<Resource> =>
-  updateResource(plural, { ...toDraft(resource), spec: { ...(resource.spec as object), ...change } }, resource, false);
+  updateResource(plural, { ...toDraft(resource), spec: { ...(resource.spec as object), ...change } }, resource);
 
 /** The price of a running machine; `null` without a price list or the permission to read costs. */
 export const getEstimate = async (flavor: string) =>
@@ -62,4 +63,4 @@ export const getEstimate = async (flavor: string) =>
 
 /** Polls the current month's costs of a scope until the returned function is called. */
 export const pollCosts = (query: Query<CostReport>, scope: string) =>
-  query.poll(COSTS_POLL_MS, () => get(`/v1/billing/costs${queryString({ scope })}`, COSTS_TIMEOUT_MS));
+  query.poll(COSTS_POLL_MS, () => get<CostReport>(`/v1/billing/costs${queryString({ scope })}`, COSTS_TIMEOUT_MS).then(asInvoiced));

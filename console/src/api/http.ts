@@ -19,12 +19,18 @@ export const credentials = { csrf: '', onUnauthorized: () => {} };
 const TIMEOUT_MS = { read: 5_000, write: 25_000 };
 const READ_ATTEMPTS = 3;
 
-/** Returns the decoded response and its `Age` header. Throws `ApiError`. */
+/** The texts of `Warning` headers, which the server writes as JSON strings. A browser decodes a header's UTF-8 as Latin-1. */
+export function readWarnings(header: string | null): string[] {
+  const text = new TextDecoder().decode(Uint8Array.from(header ?? '', (character) => character.charCodeAt(0)));
+  return [...text.matchAll(/"(?:[^"\\]|\\.)*"/g)].map(([quoted]) => JSON.parse(quoted));
+}
+
+/** Returns the decoded response, with its `Age` and `Warning` headers. Throws `ApiError`. */
 export async function fetchJson<T>(
   method: string,
   path: string,
   options: { body?: unknown; headers?: HeadersInit; timeoutMs: number },
-): Promise<{ value: T; ageMs: number }> {
+): Promise<{ value: T; ageMs: number; warnings: string[] }> {
   const headers = new Headers(options.headers);
   const body = options.body === undefined ? null : JSON.stringify(options.body);
   if (method !== 'GET') headers.set('x-csrf-token', credentials.csrf);
@@ -39,7 +45,9 @@ export async function fetchJson<T>(
     .text()
     .then((text) => (text ? JSON.parse(text) : undefined))
     .catch(() => null);
-  if (response.ok && json !== null) return { value: json as T, ageMs: Number(response.headers.get('age')) * 1_000 };
+  if (response.ok && json !== null) {
+    return { value: json as T, ageMs: Number(response.headers.get('age')) * 1_000, warnings: readWarnings(response.headers.get('warning')) };
+  }
   const problem: ErrorDetails = json ?? { ...unreachable, status: response.status };
   if (['session.required', 'password.expired'].includes(problem.code) && path !== '/v1/session') credentials.onUnauthorized();
   throw new ApiError(problem);
@@ -48,6 +56,12 @@ export async function fetchJson<T>(
 /** Sends a write request once. */
 export async function send<T>(method: string, path: string, body?: unknown, headers: HeadersInit = {}): Promise<T> {
   return (await fetchJson<T>(method, path, { body, headers, timeoutMs: TIMEOUT_MS.write })).value;
+}
+
+/** Asks the server to check a write request without executing it, and returns the warnings. */
+export async function dryRun(method: string, path: string, body: unknown, headers: HeadersInit = {}): Promise<string[]> {
+  const url = `${path}${path.includes('?') ? '&' : '?'}dry_run=true`;
+  return (await fetchJson(method, url, { body, headers, timeoutMs: TIMEOUT_MS.write })).warnings;
 }
 
 /** Sends a GET request and retries it without a response. Expensive requests set `timeoutMs` and are not retried. */

@@ -3,9 +3,7 @@ import { type Resource, type ResourceDraft, changedFields, toDraft } from '../mo
 import { queryString } from '../model/routes';
 import { idOf } from '../model/scope';
 import type { Dependents, Operation, OperationResponse } from './generated';
-import { ApiError, apiPath, get, precondition, send } from './http';
-
-const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
+import { ApiError, apiPath, dryRun, get, precondition, send } from './http';
 
 interface Page {
   items: Resource[];
@@ -36,15 +34,16 @@ export async function listPeriod<T = Resource>(plural: string, period: string, s
   return (await get<{ items: T[] }>(apiPath(plural) + queryString({ period, scope }))).items;
 }
 
-/** Updates `original` unless it has changed, or creates a resource if there is no original. Returns an operation if approval is required. */
-export function putResource(plural: string, draft: ResourceDraft, original: Resource | undefined, dryRun: boolean) {
+function putRequest(plural: string, draft: ResourceDraft, original: Resource | undefined) {
   const { name, scope = '' } = (original ?? draft).metadata ?? {};
   if (!name) throw new ApiError({ code: 'console.name_required', title: '', status: 0 });
   // The server keeps omitted metadata, but the user has removed it.
   const body = { ...draft, metadata: { owners: [], finalizers: [], ...draft.metadata, labels: draft.metadata?.labels ?? {} } };
-  const query = queryString({ scope, dry_run: dryRun ? 'true' : '' });
-  return send<Resource>('PUT', apiPath(plural, name) + query, body, precondition(original?.metadata.revision));
+  return ['PUT', apiPath(plural, name) + queryString({ scope }), body, precondition(original?.metadata.revision)] as const;
 }
+
+/** Updates `original` unless it has changed, or creates a resource if there is no original. Returns an operation if approval is required. */
+export const putResource = (plural: string, draft: ResourceDraft, original: Resource | undefined) => send<Resource>(...putRequest(plural, draft, original));
 
 /** Returns the stored resource if only its status has changed, which also raises the revision. Otherwise returns `original`, whose revision then conflicts. */
 async function withCurrentStatus(plural: string, original: Resource) {
@@ -54,14 +53,19 @@ async function withCurrentStatus(plural: string, original: Resource) {
 }
 
 /** Like `putResource`, but a change of the status alone is no conflict. */
-export async function updateResource(plural: string, draft: ResourceDraft, original: Resource, dryRun: boolean) {
-  return putResource(plural, draft, await withCurrentStatus(plural, original), dryRun);
+export async function updateResource(plural: string, draft: ResourceDraft, original: Resource) {
+  return putResource(plural, draft, await withCurrentStatus(plural, original));
+}
+
+/** The dry run of a creation or an update. Returns the server's warnings. */
+export async function validateResource(plural: string, draft: ResourceDraft, original: Resource | undefined) {
+  return dryRun(...putRequest(plural, draft, original && (await withCurrentStatus(plural, original))));
 }
 
 /** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */
-export async function deleteResource(plural: string, original: Resource, dryRun: boolean, cascade: boolean) {
+export async function deleteResource(plural: string, original: Resource, isDryRun: boolean, cascade: boolean) {
   const { metadata } = await withCurrentStatus(plural, original);
-  const path = `${apiPath(plural, idOf(metadata))}?dry_run=${dryRun}&cascade=${cascade}`;
+  const path = `${apiPath(plural, idOf(metadata))}?dry_run=${isDryRun}&cascade=${cascade}`;
   return send<Resource | undefined>('DELETE', path, undefined, precondition(metadata.revision));
 }
 
@@ -78,19 +82,22 @@ export class OperationStarter {
     return send('POST', '/v1/operations', { type, params }, { 'idempotency-key': key });
   }
 
-  validate(type: string, params: unknown): Promise<Operation> {
-    return send('POST', `/v1/operations${dryRunQuery(true)}`, { type, params });
+  validate(type: string, params: unknown): Promise<string[]> {
+    return dryRun('POST', '/v1/operations', { type, params });
   }
 }
 
 /** Application teams control a pipeline's operations through the pipeline, and cancel a recovery drill through its application. */
-export function controlOperation({ metadata, spec }: Operation, verb: 'approve' | 'reject' | 'pause' | 'resume' | 'cancel') {
+export function controlOperation({ metadata, spec }: Operation, verb: 'approve' | 'pause' | 'resume' | 'cancel') {
   if (spec.type === 'recovery-drill' && verb === 'cancel') {
     return send<OperationResponse>('POST', apiPath('applications', spec.target?.name ?? '', 'operations', metadata.name, verb));
   }
 
-  const pipeline = spec.target?.kind === 'pipelines' && verb !== 'approve' && verb !== 'reject' && spec.target.name;
+  const pipeline = spec.target?.kind === 'pipelines' && verb !== 'approve' && spec.target.name;
   return pipeline
     ? send<OperationResponse>('POST', apiPath('pipelines', pipeline, 'operations', metadata.name), { verb })
     : send<OperationResponse>('POST', apiPath('operations', metadata.name, verb));
 }
+
+/** Rejects a request that awaits approval, or withdraws the user's own request. */
+export const rejectOperation = ({ metadata }: Operation, reason = '') => send('POST', apiPath('operations', metadata.name, 'reject'), { reason });

@@ -1,7 +1,7 @@
 /** Language selection and localized formatting. */
 import type { Operation, ReportSpec } from '../api/generated';
 import { sharedApplication } from '../model/billing';
-import { formatBytes, formatCompact, formatNumber } from '../model/format';
+import { formatBytes, formatCompact, formatNumber, withLocalTimes } from '../model/format';
 import type { Panel } from '../model/panels';
 import { BUILT_IN, isWithin, messageWithNames, withNames } from '../model/scope';
 import { type Messages, en } from './en';
@@ -52,11 +52,11 @@ export function t(): Messages {
 }
 
 /**
- * Translates an error, event, condition, alert, summary or field description, and shows its ids as names. Never pass it
- * text that a user wrote.
+ * Translates an error, event, condition, alert, summary or field description, and shows its ids as names and its
+ * times as local times. Never pass it text that a user wrote.
  */
 export function serverText(text: string | null | undefined): string {
-  return messageWithNames(current === 'en' ? (text ?? '') : serverCatalog.translate(text ?? ''));
+  return withLocalTimes(messageWithNames(current === 'en' ? (text ?? '') : serverCatalog.translate(text ?? '')));
 }
 
 /** Translates a server-defined name, or else converts it to sentence case. */

@@ -6,8 +6,8 @@
   import SubscribeDialog from '../components/services/SubscribeDialog.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
+  import TimeInput from '../components/ui/TimeInput.svelte';
   import { t } from '../i18n/index.svelte';
-  import { formatDateInput } from '../model/format';
   import { type Resource, toDraft } from '../model/resource';
   import { resultPath } from '../model/routes';
   import { navigate } from '../router.svelte';
@@ -21,15 +21,15 @@
   const form = $state({
     zone: spec.zone ?? 'internal',
     hostname: spec.hostname ?? '',
-    sunset: spec.sunset ? formatDateInput(Date.parse(spec.sunset)) : '',
+    sunset: spec.sunset,
   });
 
   async function update(changes: Partial<ApiSpec>) {
-    navigate(resultPath('apis', await putResource('apis', { ...toDraft(resource), spec: { ...spec, ...changes } }, resource, false)));
+    navigate(resultPath('apis', await putResource('apis', { ...toDraft(resource), spec: { ...spec, ...changes } }, resource)));
   }
 
   const publish = () => update({ zone: form.zone, hostname: (form.zone === 'dmz' && form.hostname) || null });
-  const deprecate = () => update({ sunset: new Date(form.sunset).toISOString() });
+  const deprecate = () => update({ sunset: form.sunset ?? null });
 </script>
 
 <ActionButton label={text.subscribe} permission={isPermitted('resources.write', metadata.scope, 'subscriptions')} blocked={!!spec.sunset && text.closed}>
@@ -53,7 +53,7 @@
 <ActionButton label={text.deprecate} permission={canWrite}>
   {#snippet dialog(onclose)}
     <FormDialog title={text.deprecate} effects={[text.closed, text.sunsetHeader]} onsubmit={deprecate} {onclose}>
-      <label>{t().fields.sunset} <input required type="datetime-local" bind:value={form.sunset} /></label>
+      <TimeInput required label={t().fields.sunset} bind:value={form.sunset} />
     </FormDialog>
   {/snippet}
 </ActionButton>

@@ -1,6 +1,7 @@
 <!-- Overview tab of a change feed: its state, lag and backlog in each unit. -->
 <script lang="ts">
   import type { ChangeFeed } from '../api/generated';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -25,7 +26,7 @@
       <td class="number">{formatMetric(report.lag_s, 'number')}</td>
       <td class="number">{formatMetric(report.backlog_bytes, 'bytes')}</td>
       <td class="number">{formatMetric(report.limit_bytes, 'bytes')}</td>
-      <td>{serverText(report.reason)}</td>
+      <td><Prose text={serverText(report.reason)} /></td>
     {/snippet}
   </Table>
   {#if feed.status.state === 'Stopped'}

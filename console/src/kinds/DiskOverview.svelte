@@ -9,6 +9,7 @@
   import ActionButton from '../components/ui/ActionButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
+  import NumberInput from '../components/ui/NumberInput.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -88,8 +89,8 @@
   <FormDialog title={t().diskBackups.schedule} effects={[t().diskBackups.effects.schedule]} onsubmit={saveSchedule} onclose={() => (schedule = undefined)}>
     <label><input type="checkbox" bind:checked={schedule.enabled} /> {t().diskBackups.enabled}</label>
     {#if schedule.enabled}
-      <label>{t().fields.interval_hours} <input type="number" required min="1" max="168" bind:value={schedule.interval_hours} /></label>
-      <label>{t().diskBackups.retention} <input type="number" required min="1" max="30" bind:value={schedule.retention} /></label>
+      <label>{t().fields.interval_hours} <NumberInput required min={1} max={168} bind:value={schedule.interval_hours} /></label>
+      <label>{t().diskBackups.retention} <NumberInput required min={1} max={30} bind:value={schedule.retention} /></label>
     {/if}
   </FormDialog>
 {/if}

@@ -9,6 +9,7 @@
   import { listAcrossKinds } from '../api/resources';
   import MemberTable from '../components/access/MemberTable.svelte';
   import CostChart from '../components/cloud/CostChart.svelte';
+  import CostLines from '../components/cloud/CostLines.svelte';
   import UsageTiles from '../components/cloud/UsageTiles.svelte';
   import Attention from '../components/notices/Attention.svelte';
   import RecentOperations from '../components/operations/RecentOperations.svelte';
@@ -73,6 +74,9 @@
   <MetricPanels panels={panelsOf.environment(applications)} />
   <RecentLogs {scope} />
 {/if}
-{#if costs.value}<Section title={t().billing.daily}><CostChart report={costs.value} /></Section>{/if}
+{#if costs.value}
+  <Section title={t().billing.daily}><CostChart report={costs.value} /></Section>
+  <Section title={t().billing.breakdown}><CostLines label={t().billing.breakdown} costs={costs.value} /></Section>
+{/if}
 {#if isPermitted('members.read', tenant)}<MemberTable {tenant} {scope} />{/if}
 <RecentOperations {operations} />

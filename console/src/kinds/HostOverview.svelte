@@ -6,6 +6,7 @@
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
   import Properties from '../components/ui/Properties.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { serverText, t } from '../i18n/index.svelte';
@@ -25,7 +26,7 @@
 </script>
 
 {#if credentialProblem}<p><StatusLabel tone="warning">{t().rootKeys.noCertificates}</StatusLabel> {credentialProblem}</p>{/if}
-{#if diskWeightsGap}<p class="small muted">{t().instances.diskNotShared} <span>{serverText(diskWeightsGap)}</span></p>{/if}
+{#if diskWeightsGap}<p class="small muted">{t().instances.diskNotShared} <span><Prose text={serverText(diskWeightsGap)} /></span></p>{/if}
 <Properties items={[[t().fields.last_report, age == null ? '–' : t().ago(age)]]} />
 <Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
 <InstanceTable items={live.instances.filter((instance) => isOnHost(instance, host, live.applications))} />

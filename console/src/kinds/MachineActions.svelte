@@ -61,7 +61,7 @@
     <FormDialog
       title={t().cloud.resize}
       effects={[t().cloud.effects.resize(spec.flavor)]}
-      disabled={!flavor || flavor === spec.flavor}
+      blocked={(!flavor || flavor === spec.flavor) && t().forms.chooseOtherFlavor}
       onsubmit={() => update({ flavor })}
       {onclose}
     >

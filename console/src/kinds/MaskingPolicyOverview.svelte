@@ -5,6 +5,7 @@
   import { Query } from '../api/request.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { serverText, t } from '../i18n/index.svelte';
@@ -40,7 +41,7 @@
   {#if problems.length}
     <p><StatusLabel tone="critical">{text.refused} {problems.length}</StatusLabel></p>
     <ul>
-      {#each problems.slice(0, PROBLEMS_SHOWN) as problem (problem)}<li>{serverText(problem)}</li>{/each}
+      {#each problems.slice(0, PROBLEMS_SHOWN) as problem (problem)}<li><Prose text={serverText(problem)} /></li>{/each}
     </ul>
   {:else}
     <p><StatusLabel tone="ok">{text.complete}</StatusLabel></p>

@@ -8,6 +8,7 @@
   import { pathTo } from '../model/routes';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { idOf, withNames } from '../model/scope';
@@ -32,7 +33,7 @@
       <td>{it.pending.join(', ') || '–'}</td>
       <td>{it.edited.join(', ') || '–'}</td>
       <td>
-        {#if it.error}<StatusLabel tone="warning">{serverText(it.error)}</StatusLabel>
+        {#if it.error}<StatusLabel tone="warning"><Prose text={serverText(it.error)} /></StatusLabel>
         {:else if it.differences.length}<StatusLabel tone="critical">{it.differences.join('; ')}</StatusLabel>
         {:else}<StatusLabel tone="ok">{text.same}</StatusLabel>{/if}
       </td>

@@ -12,7 +12,7 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
-  import { displayState, stateTone } from '../model/operation';
+  import { displayState, isFinished, stateTone } from '../model/operation';
   import type { Resource } from '../model/resource';
   import { pathTo } from '../model/routes';
   import { idOf, withNames } from '../model/scope';
@@ -33,10 +33,12 @@
   $effect(() => all.poll(POLL_MS, () => listResources('releases')));
 
   const releases = $derived(
-    ((all.value ?? []) as Release[]).filter(({ spec }) => spec.pipeline === name).sort((a, b) => b.spec.number - a.spec.number),
+    (all.value as Release[] | null)?.filter(({ spec }) => spec.pipeline === name).sort((a, b) => b.spec.number - a.spec.number),
   );
   const lastRollout = (stage: string) =>
     live.operations.find(({ spec }) => spec.target?.name === name && spec.params['release'] && spec.params['stage'] === stage);
+  const isRollingOut = (release: string, stage: string) =>
+    live.operations.some((operation) => !isFinished(operation) && operation.spec.params['release'] === release && operation.spec.params['stage'] === stage);
   const seconds = (value: number | null | undefined) => (value == null ? '–' : t().duration(value * 1_000));
   const text = $derived(t().delivery);
 </script>
@@ -71,7 +73,10 @@
           <StatusLabel tone={stateTone(shown)}>{t().states[shown]}</StatusLabel>
         {:else}–{/if}
       </td>
-      <td>{state?.held_by ?? '–'}</td>
+      <td>
+        {state?.held_by ?? '–'}
+        {#if state?.held_by}<WorkflowButton type="lift-hold" params={{ pipeline: name, stage: stage.name }} subject={stage.name} permission="releases.promote" />{/if}
+      </td>
     {/snippet}
   </Table>
 </Section>
@@ -90,13 +95,24 @@
       </td>
       <td class="number">{spec.tests.passed}</td>
       {#each stages as { name: stage, recovery_drill: required }, index (stage)}
-        {const outcome = $derived(records[stage]?.outcome)}
+        {const record = $derived(records[stage])}
+        {const outcome = $derived(record?.outcome)}
         {const drill = $derived(drills?.[stage])}
+        {const isAdmitted = $derived(index === 0 || records[stages[index - 1]!.name]?.outcome === 'verified')}
         <td>
-          {#if outcome}<StatusLabel tone={TONES[outcome]}>{text.outcomes[outcome]}</StatusLabel>
-          {:else if index === 0 || records[stages[index - 1]!.name]?.outcome === 'verified'}
-            <WorkflowButton type="rollout" params={{ release, stage }} subject="{release} → {stage}" permission="releases.promote" />
-          {:else}–{/if}
+          {#if record?.cancelled_by}<StatusLabel tone="warning">{text.cancelled(record.cancelled_by)}</StatusLabel>
+          {:else if outcome}<StatusLabel tone={TONES[outcome]}>{text.outcomes[outcome]}</StatusLabel>
+          {:else if !isAdmitted}–{/if}
+          {#if isAdmitted && outcome !== 'verified'}
+            <WorkflowButton
+              type="rollout"
+              label={outcome && text.retry}
+              params={{ release, stage }}
+              subject="{release} → {stage}"
+              permission="releases.promote"
+              blocked={isRollingOut(release, stage) && t().operations.inProgress}
+            />
+          {/if}
           {#if drill}
             {const isOutdated = $derived(required && (required.load !== drill.commands.load || required.check !== drill.commands.check))}
             <a href={pathTo('operations', drill.report)}>

@@ -6,17 +6,16 @@
   import { isPermitted } from '../api/permissions.svelte';
   import { Query } from '../api/request.svelte';
   import { listAcrossKinds, listResources } from '../api/resources';
-  import { scopes } from '../api/scopes.svelte';
   import CostChart from '../components/cloud/CostChart.svelte';
+  import CostLines from '../components/cloud/CostLines.svelte';
   import UsageTiles from '../components/cloud/UsageTiles.svelte';
   import Attention from '../components/notices/Attention.svelte';
   import RecentOperations from '../components/operations/RecentOperations.svelte';
-  import CreateButton from '../components/resources/CreateButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Section from '../components/ui/Section.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { costLabel, t, translate } from '../i18n/index.svelte';
+  import { t } from '../i18n/index.svelte';
   import { compareAmounts, formatMoney } from '../model/billing';
   import type { Notice } from '../model/notices';
   import type { Resource } from '../model/resource';
@@ -53,17 +52,6 @@
   $effect(() => (readsCosts ? pollCosts(costs, scope) : undefined));
 </script>
 
-<div class="page-header">
-  <div>
-    <h1 translate="no">{scopes.displayName(scope) || scope}</h1>
-    <p class="muted">{translate(fields, definition.kind)} · {scope}</p>
-  </div>
-  <div class="toolbar">
-    {#if definition.kind === 'Tenant'}<CreateButton plural="projects" {scope} />{/if}
-    {#if definition.kind !== 'Environment'}<CreateButton plural="environments" {scope} />{/if}
-    <CreateButton primary plural="machines" {scope} />
-  </div>
-</div>
 <ErrorMessage problem={provisioned.problem ?? invoices.problem ?? costs.problem} />
 <Attention {scope} extra={[...provisionNotices(provisioned.value ?? []), ...budgetNotices]} />
 <UsageTiles {definition} {report} />
@@ -90,39 +78,24 @@
       {#snippet aside()}<a href="/v1/billing/export{queryString({ scope })}" download="{scope}-focus.csv">{t().billing.download}</a>{/snippet}
       <CostChart {report} />
     </Section>
-    <div class="stack">
-      <Section title={t().billing.breakdown}>
-        {const items = $derived(Object.entries(report.scopes).sort(([, a], [, b]) => compareAmounts(b, a)))}
-        <Table label={t().billing.breakdown} columns={[t().billing.item, { numeric: t().billing.monthToDate }]} {items}>
-          {#snippet row([path, amount])}
-            <td class="path">{costLabel(path)}</td>
-            <td class="number">{formatMoney(amount, report.currency)}</td>
+    {#if definition.kind === 'Tenant' && invoices.value}
+      {const items = $derived((invoices.value as Invoice[]).slice(-MAX_INVOICES).reverse())}
+      <Section title={t().nav.invoices}>
+        {#snippet aside()}<a href="/invoices">{t().viewAll}</a>{/snippet}
+        <Table label={t().nav.invoices} columns={[fields.month, { numeric: fields.total }]} {items}>
+          {#snippet row({ metadata, spec })}
+            <th><a href={pathTo('invoices', idOf(metadata))}>{spec.month}</a></th>
+            <td class="number">{formatMoney(spec.total, spec.currency)}</td>
           {/snippet}
         </Table>
       </Section>
-      {#if definition.kind === 'Tenant' && invoices.value}
-        {const items = $derived((invoices.value as Invoice[]).slice(-MAX_INVOICES).reverse())}
-        <Section title={t().nav.invoices}>
-          {#snippet aside()}<a href="/invoices">{t().viewAll}</a>{/snippet}
-          <Table label={t().nav.invoices} columns={[fields.month, { numeric: fields.total }]} {items}>
-            {#snippet row({ metadata, spec })}
-              <th><a href={pathTo('invoices', idOf(metadata))}>{spec.month}</a></th>
-              <td class="number">{formatMoney(spec.total, spec.currency)}</td>
-            {/snippet}
-          </Table>
-        </Section>
-      {/if}
-    </div>
+    {/if}
   {/if}
 </div>
+{#if report}<Section title={t().billing.breakdown}><CostLines label={t().billing.breakdown} costs={report} /></Section>{/if}
 <RecentOperations operations={inScope(live.operations)} />
 
 <style>
   .path {
     overflow-wrap: anywhere;
-  }
-  .stack {
-    display: grid;
-    grid-template-columns: minmax(0, 1fr);
-  }
-</style>
+  }</style>

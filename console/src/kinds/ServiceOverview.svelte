@@ -8,6 +8,7 @@
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import Properties from '../components/ui/Properties.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -50,7 +51,7 @@
       {const [cause, ...logs] = $derived(condition.reason.split('\n'))}
       <th class="nowrap">{translate(values, condition.type)}</th>
       <td class="nowrap"><StatusLabel tone={conditionTone(condition)}>{translate(values, condition.status)}</StatusLabel></td>
-      <td class="reason">{serverText(cause)}{#if logs.length > 0}<pre lang="en">{logs.join('\n')}</pre>{/if}</td>
+      <td class="reason"><Prose text={serverText(cause)} />{#if logs.length > 0}<pre lang="en">{logs.join('\n')}</pre>{/if}</td>
       <td class="nowrap muted">{formatTime(condition.since)}</td>
     {/snippet}
   </Table>
@@ -62,7 +63,7 @@
       <th class="nowrap">{member.name}</th>
       <td class="nowrap">{member.dc}</td>
       <td class="nowrap"><StatusLabel tone={memberTone(member)}>{translate(values, member.state)}</StatusLabel></td>
-      <td class="reason">{serverText(member.reason) || '–'}</td>
+      <td class="reason"><Prose text={serverText(member.reason) || '–'} /></td>
       <td>
         <WorkflowButton type="replace-member" {params} subject={member.name} permission="applications.restart" blocked={!isReplaceable(members, member.dc) && text.notReplaceable} />
         {#if needsRecovery && member.state === 'not-ready'}<WorkflowButton type="recover-members" {params} subject={member.name} permission="operations.create" />{/if}

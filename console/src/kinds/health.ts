@@ -1,5 +1,5 @@
 /** The health of a resource, in one label. */
-import type { Condition, ProvisionStatus, Service, UnitView } from '../api/generated';
+import type { Condition, ProvisionStatus, Service, UnitView, Waiver } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { t } from '../i18n/index.svelte';
 import { INSTANCE_TONES, rolloutOf, singletonOf } from '../model/application';
@@ -41,6 +41,10 @@ function serviceHealth(service: Service): Health {
   return { tone: SERVICE_TONES[state], text: t().catalog.states[state] };
 }
 
+function waiverHealth({ spec }: Waiver): Health {
+  return Date.parse(spec.expires_at) > live.now ? { tone: 'ok', text: t().standards.inForce } : { tone: 'warning', text: t().standards.expired };
+}
+
 /** What the agents report about an application or a unit. */
 export function observedHealth({ kind, metadata }: Resource): Health | undefined {
   if (!live.status) return undefined;
@@ -59,6 +63,7 @@ export function healthOf({ resource, health }: { resource: Resource | undefined;
   if (resource?.metadata.deleted_at && provision !== 'deleted') return { tone: 'warning', text: t().resources.terminating };
   if (health) return health;
   if (resource?.kind === 'Service') return serviceHealth(resource as Service);
+  if (resource?.kind === 'Waiver') return waiverHealth(resource as Waiver);
   const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
   const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
   if (Object.hasOwn(PROVISION_TONES, provision)) {

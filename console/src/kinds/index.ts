@@ -3,7 +3,7 @@ import type { Component } from 'svelte';
 import type { KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { session } from '../api/session.svelte';
-import { formatRate, serverText, t, translate } from '../i18n/index.svelte';
+import { formatRate, language, serverText, t, translate } from '../i18n/index.svelte';
 import { applicationNames } from '../model/application';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
 import { formatBytes, formatTime } from '../model/format';
@@ -44,6 +44,9 @@ import UnitOverview from './UnitOverview.svelte';
 import WaveActions from './WaveActions.svelte';
 import WaveOverview from './WaveOverview.svelte';
 import { type Health, applicationHealth, unitHealth } from './health';
+import PriceListOverview from './PriceListOverview.svelte';
+import ProjectActions from './ProjectActions.svelte';
+import ProjectOverview from './ProjectOverview.svelte';
 
 /** A resource with its observed state. */
 export interface ResourceRow {
@@ -150,6 +153,8 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   maskingpolicies: { Overview: MaskingPolicyOverview },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },
+  pricelists: { Overview: PriceListOverview },
+  projects: { Actions: ProjectActions, Overview: ProjectOverview, hasSummary: true },
   serviceclasses: { Overview: ServiceClassOverview },
   services: { Actions: ServiceActions, Overview: ServiceOverview, hasSummary: true },
   snapshots: { Actions: SnapshotActions },
@@ -167,6 +172,9 @@ export const RESOURCE_POLL_MS = 3_000;
 /** The columns in which the server explains a state. */
 const EXPLANATION = /^\/status\/.*(reason|error)$/;
 
+/** The columns whose values are words of the API. */
+const ENUMERATIONS = ['type', 'scheduling', 'replicated', 'level', 'enforcement', 'phase'];
+
 const fieldName = (heading: string) => heading.toLowerCase().replaceAll(' ', '_');
 
 /** The field names of a kind's columns, without those that `healthOf` covers. */
@@ -177,14 +185,15 @@ export function columnsOf(kind: KindInfo): string[] {
 
 function formatCell(field: string, value: unknown): string {
   if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
-  if (typeof value === 'boolean' || (['type', 'scheduling', 'replicated'].includes(field) && value)) return translate(t().values, String(value));
+  if (typeof value === 'boolean' || (ENUMERATIONS.includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : withNames(formatValue(value));
 }
 
 /** The heading and text of each of a row's columns. */
 export function cellsOf(kind: KindInfo, { resource, cells }: ResourceRow): [string, string][] {
   const discovered = kind.columns.map(({ name, pointer }) => {
-    const value = resolvePointer(resource, pointer);
+    // The column of a text in two languages points to the English one.
+    const value = resolvePointer(resource, pointer.replace(/\/en$/, `/${language.current}`));
     return [fieldName(name), EXPLANATION.test(pointer) && typeof value === 'string' ? serverText(value) : value];
   });
   const values = { ...Object.fromEntries(discovered), ...cells?.() };

@@ -1,5 +1,6 @@
-/** Sorts alerts and relates them to their rules, silences and runbooks. */
+/** Sorts alerts and relates them to their rules, silences, runbooks, logs and subjects. */
 import type { Alert, AlertmanagerAlert, Labels, Rule, RuleGroup, Silence } from './prometheus';
+import { explorePath, pathTo, queryString } from './routes';
 import type { Tone } from './unit';
 
 export interface ActiveAlert {
@@ -9,6 +10,9 @@ export interface ActiveAlert {
 }
 
 const toneOfAlert = ({ labels }: Alert): ActiveAlert['tone'] => (labels['severity'] === 'critical' ? 'critical' : 'warning');
+
+/** The heartbeat always fires, to show that alerting works. */
+export const isHeartbeat = ({ alert }: ActiveAlert) => alert.labels['severity'] === 'heartbeat';
 
 export function alertingRules(groups: RuleGroup[]): Rule[] {
   return groups.flatMap(({ rules }) => rules.filter(({ type }) => type === 'alerting'));
@@ -52,4 +56,35 @@ export function runbookOf(annotations: Record<string, string> | undefined, names
   if (bundled) return { name: bundled };
   // Other schemes, such as `javascript:`, must not become links.
   return /^https?:\/\//.test(url) ? { href: url } : null;
+}
+
+/** A rule's condition holds for some minutes before its alert starts, so the cause is earlier. */
+const LEAD_MINUTES = 15;
+const WEEK_MINUTES = 7 * 24 * 60;
+
+/** The page with the logs of what an alert is about, from shortly before the alert until now. */
+export function logsPath({ labels, activeAt }: Pick<Alert, 'labels' | 'activeAt'>, now: number): string {
+  const { unit = '', application, process = application, dc = '', target_dc = dc } = labels;
+  const minutes = Math.min(WEEK_MINUTES, LEAD_MINUTES + Math.max(0, Math.ceil((now - Date.parse(activeAt)) / 60_000) || 0));
+  // Without a unit or a process, the routine lines of every program would hide the cause.
+  const filter = unit ? { unit } : process ? { logs: `process=${process}` } : { dc: target_dc, level: 'warn' };
+  return explorePath({ last: `${minutes}m`, ...filter });
+}
+
+/** The health report of a unit that shows the cause of each alert. */
+const HEALTH_TOPICS: Record<string, string> = {
+  LockWaitLong: 'blocking',
+  LongTransaction: 'blocking',
+  ConnectionsAlmostExhausted: 'waits',
+  UnitOverloaded: 'waits',
+  LatencyHigh: 'statements',
+  DatabaseAlmostFull: 'growth',
+  DatabaseFull: 'growth',
+};
+
+/** The pages of the resources that an alert names, by plural and id. */
+export function subjectsOf({ alertname = '', unit, application, host, dc, target_dc = dc }: Labels) {
+  const query = queryString({ health: HEALTH_TOPICS[alertname] ?? '' });
+  const named = Object.entries({ units: unit, applications: application, hosts: host, datacenters: target_dc });
+  return named.flatMap(([plural, id]) => (id ? { plural, id, href: pathTo(plural, id) + (plural === 'units' ? query : '') } : []));
 }

@@ -1,5 +1,5 @@
 /** Exact arithmetic on decimal strings, and the chart of daily costs. */
-import type { CostReport } from '../api/generated';
+import type { CostReport, InvoiceLine } from '../api/generated';
 import type { ChartStyle } from './chart';
 
 export const METERS = ['cpu', 'memory', 'storage', 'instance', 'database', 'address', 'balancer'] as const;
@@ -14,11 +14,23 @@ function parse(amount: string): bigint {
 
 export const compareAmounts = (a: string, b: string) => Math.sign(Number(parse(a) - parse(b)));
 
+/** The sum of amounts that have two decimal places. */
+export const sumAmounts = (amounts: string[]) => formatScaled(amounts.reduce((sum, amount) => sum + parse(amount), 0n)).replaceAll(',', '');
+
+/** A report whose total and meters are the sums of its rounded lines, as in an invoice, so that every figure on a page adds up. */
+export function asInvoiced(report: CostReport): CostReport {
+  const sum = (lines: InvoiceLine[]) => sumAmounts(lines.map(({ amount }) => amount));
+  const lines = report.lines ?? [];
+  return { ...report, total: sum(lines), meters: Object.fromEntries(METERS.map((name) => [name, sum(lines.filter(({ meter }) => meter === name))])) };
+}
+
 /** Rounds half away from zero, and groups thousands: `1,234.50`. */
-export function formatAmount(amount: string, places = 2): string {
+export const formatAmount = (amount: string, places = 2) => formatScaled(parse(amount), places);
+
+function formatScaled(scaled: bigint, places = 2): string {
   const [step, unit] = [10n ** BigInt(SCALE - places), 10n ** BigInt(places)];
-  const rounded = (parse(amount.replace('-', '')) + step / 2n) / step;
-  const sign = amount.startsWith('-') && rounded > 0n ? '-' : '';
+  const rounded = ((scaled < 0n ? -scaled : scaled) + step / 2n) / step;
+  const sign = scaled < 0n && rounded > 0n ? '-' : '';
   return `${sign}${(rounded / unit).toLocaleString('en')}.${String(rounded % unit).padStart(places, '0')}`;
 }
 

@@ -30,6 +30,11 @@ export function drillObstacle({ status, datacenters, applications, operations, i
   if (!datacenters.every(({ spec }) => spec.network.startsWith('127.'))) return 'installed';
   if (datacenters.length < 2) return 'oneDataCenter';
   if (!applications.some(({ spec }) => spec.hooks?.workload?.length && spec.hooks.checker?.length)) return 'noWorkload';
+  return passingObstacle(status, operations);
+}
+
+/** Why any drill would have to wait, as a message key, or `null`. */
+export function passingObstacle(status: Status, operations: Operation[]) {
   if (operations.some((operation) => operation.spec.type === 'drill' && !isFinished(operation))) return 'running';
 
   const states = Object.keys(status.agents).map((dc) => dataCenterState(status, dc));
@@ -98,19 +103,23 @@ export interface DrillResult {
   outage: { ms: number; exceededLimitMs: number | null } | null;
   /** Requests that the gateways held until a new primary served them. `null` if no gateway reported. */
   held: number | null;
+  /** Requests that the gateways answered with an error. `null` if no gateway reported. */
+  failed: number | null;
 }
 
 export function drillResult(operation: Operation, { outcome, verification, measurements = [], units }: Report): DrillResult {
   const lost = verification?.violations === 0 ? (verification.lost ?? 0) : null;
   const gaps = measurements.filter(({ name }) => name.endsWith('longest write gap'));
   const [longest] = gaps.sort((a, b) => b.value - a.value);
-  const heldByUnit = units.flatMap(({ requests }) => (requests?.gateways ? [requests.held] : []));
+  const reported = units.flatMap(({ requests }) => (requests?.gateways ? [requests] : []));
+  const count = (name: 'held' | 'failed') => (reported.length > 0 ? reported.reduce((sum, requests) => sum + requests[name], 0) : null);
 
   return {
     isClean: operation.status.state === 'succeeded' && outcome === 'succeeded' && lost === 0,
     acknowledged: verification?.acknowledged ?? null,
     lost,
     outage: longest ? { ms: longest.value, exceededLimitMs: longest.limit != null && longest.value > longest.limit ? longest.limit : null } : null,
-    held: heldByUnit.length > 0 ? heldByUnit.reduce((sum, count) => sum + count) : null,
+    held: count('held'),
+    failed: count('failed'),
   };
 }

@@ -71,5 +71,22 @@ export function formatTimestamp(iso: string, now = Date.now()): string {
   return `${formatTime(iso, now)}.${String(new Date(iso).getMilliseconds()).padStart(3, '0')}`;
 }
 
-/** The value of a `datetime-local` input: `2026-12-18T16:20`. */
-export const formatDateInput = (ms: number) => `${day(new Date(ms))}T${formatClock(new Date(ms).toISOString()).slice(0, 5)}`;
+/** Local time with its date: `2026-12-18 16:20:31`. */
+export const formatDateTime = (iso: string) => `${day(new Date(iso))} ${formatClock(iso)}`;
+
+/** The browser's time zone at a time: `UTC+8`. */
+export function formatZone(iso: string): string {
+  const minutes = -new Date(iso).getTimezoneOffset();
+  const [hours, rest] = [Math.trunc(Math.abs(minutes) / 60), Math.abs(minutes) % 60];
+  return minutes === 0 ? 'UTC' : `UTC${minutes < 0 ? '-' : '+'}${hours}${rest ? `:${pad(rest)}` : ''}`;
+}
+
+/** In this order: a suggested command, the value of an option, and any other time in UTC. */
+const COMMAND_OR_TIME = /`[^`]*`|--[\w-]+[ =]\S+|(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?Z/g;
+
+/** Shows the times in a message as local times. A time stays as it is where the user would copy it into a command. */
+export function withLocalTimes(message: string): string {
+  return message.replaceAll(COMMAND_OR_TIME, (match, time, fraction = '') =>
+    time && Date.parse(match) ? `${formatDateTime(match)}${fraction} ${formatZone(match)}` : match,
+  );
+}

@@ -8,6 +8,14 @@ export interface FieldRule {
   by?: 'name' | 'path';
   /** Whether it can refer to a resource outside its own scope. */
   anyScope?: true;
+  /** Whether the user can also type a name that the list lacks, such as that of a future or deleted resource. */
+  open?: true;
+  /** The choices, if they are not resources. */
+  options?: string[];
+  /** Whether a text has several lines. */
+  multiline?: true;
+  /** Whether a time lies before or after the present, and how many days ahead at most. */
+  time?: { side: 'past' | 'future'; days?: number };
   /** Whether the values of a map are secret. */
   masked?: true;
   /** Whether a list needs at least one item. */
@@ -25,25 +33,66 @@ const FLOW_ENDS = ['environments', 'machines', 'applications', 'externalsystems'
 const PORTS: FieldRule = { nonEmpty: true, min: 1, max: 65_535 };
 const INSTANCES = { min: 1, max: 32 };
 
+const MULTILINE: FieldRule = { multiline: true };
+const FUTURE: FieldRule = { time: { side: 'future' } };
+const ZONES = { picks: ['zones'] };
+const STANDARD = { 'spec.rule': MULTILINE, 'spec.zones': ZONES };
+const WAIVER_SUBJECTS = ['apis', 'applications', 'configs', 'environments', 'flowrules', 'machines', 'migrationsets', 'pipelines', 'subscriptions', 'units', 'volumes'];
+
 const RULES: Record<string, FieldRules> = {
+  adjustments: { 'spec.invoice': { picks: ['invoices'], by: 'name', open: true } },
   applications: { 'spec.instances': INSTANCES, 'spec.autoscale.min': INSTANCES, 'spec.autoscale.max': INSTANCES },
   configs: { 'metadata.name': { picks: ['applications'], by: 'name' } },
   diskbackups: DISK_SOURCE,
+  domains: { 'spec.zones': ZONES },
+  environments: { 'spec.expires_at': FUTURE },
   floatingaddresses: { 'spec.machine': MACHINE },
   flowrules: {
     'spec.from': { picks: FLOW_ENDS, by: 'path', anyScope: true },
     'spec.to': { picks: [...FLOW_ENDS, 'loadbalancers'], by: 'path' },
     'spec.ports': PORTS,
   },
+  freezewindows: { 'spec.pipelines': { picks: ['pipelines'], by: 'path', anyScope: true } },
+  hosts: { 'spec.zones': ZONES },
   loadbalancers: { 'spec.machines': MACHINE, 'spec.ports': PORTS },
   pipelinesecrets: { 'metadata.name': { picks: ['pipelines'], by: 'name' }, 'spec.secrets': { masked: true } },
-  pools: { 'spec.zone': { picks: ['zones'] } },
+  pools: { 'spec.zone': ZONES },
   secrets: { 'metadata.name': { picks: ['applications'], by: 'name' }, 'spec.secrets': { masked: true } },
+  settings: { 'spec.policies': MULTILINE },
   snapshots: DISK_SOURCE,
-  tlscertificates: { 'metadata.name': { picks: ['applications'], by: 'name' } },
+  standards: STANDARD,
+  subscriptions: { 'spec.api': { picks: ['apis'], by: 'path', anyScope: true } },
+  tenantstandards: STANDARD,
+  tlscertificates: { 'metadata.name': { picks: ['applications'], by: 'name' }, 'spec.certificate': MULTILINE, 'spec.private_key': MULTILINE },
+  trafficpolicies: { 'spec.caller': { picks: ['applications'], by: 'path', anyScope: true, open: true } },
+  units: { 'spec.backup_repository': { picks: ['backuprepositories'], anyScope: true } },
   volumes: { 'spec.attachment.machine': MACHINE, 'spec.size_gib': { min: 1 } },
+  waivers: {
+    'spec.standard': { picks: ['standards', 'tenantstandards'], by: 'path', anyScope: true },
+    'spec.subjects': { picks: WAIVER_SUBJECTS, by: 'name', open: true, nonEmpty: true },
+    'spec.expires_at': { time: { side: 'future', days: 365 } },
+  },
   zones: { 'spec.flavors': { picks: ['flavors'] }, 'spec.images': { picks: ['images'] } },
 };
+
+/** A parameter means the same in every workflow that has one of this name. */
+export const PARAMETER_RULES: FieldRules = {
+  'params.fenced': { picks: ['hosts'] },
+  'params.pipeline': { picks: ['pipelines'] },
+  'params.pool': { picks: ['pools'] },
+  'params.release': { picks: ['releases'] },
+  'params.snapshot': { picks: ['snapshots'] },
+  'params.time': { time: { side: 'past' } },
+  'params.wave': { picks: ['waves'] },
+};
+
+const DAY_MS = 86_400_000;
+
+/** The limits of a time, in milliseconds. */
+export function timeLimits({ time }: FieldRule, now: number): { earliest?: number; latest?: number } {
+  if (time?.side === 'past') return { latest: now };
+  return time ? { earliest: now, ...(time.days && { latest: now + time.days * DAY_MS }) } : {};
+}
 
 export function fieldRules(plural: string, original: Resource | undefined): FieldRules {
   // A volume can only grow.

@@ -28,7 +28,7 @@ export interface Notice {
     | { name: 'quota'; scope: string; dimension: string }
     | { name: 'budget'; scope: string }
     | { name: 'expiry'; scope: string; at: string }
-    | { name: 'alert'; labels: Record<string, string>; summary: string }
+    | { name: 'alert'; labels: Record<string, string>; activeAt: string; summary: string }
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'backups'; unit: string; title: string }
     | { name: 'otherBackups'; plural: string; id: string; title: string }

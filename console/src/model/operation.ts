@@ -7,18 +7,19 @@ import type { Tone } from './unit';
 /** The unit that the operation targets, if any. */
 export const targetUnit = ({ spec }: Operation) => (spec.target?.kind === 'units' ? spec.target.name : null);
 
-/** Whether the operation targets the resource or, for a data center, moves a unit to or from it. */
-export function affects({ spec }: Operation, plural: string, name: string): boolean {
+/** Whether the operation targets the resource, rolls a release out to it or, for a data center, moves a unit to or from it. */
+export function affects({ spec, status }: Operation, plural: string, name: string): boolean {
   if (spec.target?.kind === plural && spec.target.name === name) return true;
+  if (plural === 'applications') return status.destination?.application === name;
   return plural === 'datacenters' && [spec.target?.dc, spec.params['from']].includes(name);
 }
 
-/** Whether the operation targets an application, or the pipeline that delivers it. */
+/** Whether the operation targets an application, or the pipeline that delivers it. A rollout to another stage does not count. */
 export function affectsApplication(operation: Operation, application: Application | undefined): boolean {
   if (!application) return false;
 
   const { metadata, spec } = application;
-  const pipeline = spec.release && pipelineOf(spec.release.name, metadata.scope ?? '');
+  const pipeline = !operation.status.destination && spec.release && pipelineOf(spec.release.name, metadata.scope ?? '');
   return affects(operation, 'applications', idOf(metadata)) || (!!pipeline && affects(operation, 'pipelines', pipeline.id));
 }
 
@@ -52,6 +53,21 @@ export function formatChangedValue(value: unknown): string {
   if (value === undefined || value === null) return '–';
   const text = typeof value === 'string' && value.includes('\n') ? value : JSON.stringify(value, null, 1);
   return text.replace(/(?![\n\t])[\p{Cc}\p{Cf}]/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`);
+}
+
+const SUMMARIZED_CHANGES = 3;
+const SUMMARIZED_VALUE_LENGTH = 40;
+
+/** The first changed fields of a request on one line, so that two requests for one resource can be told apart. */
+export function summarizeChanges({ status }: Operation): string {
+  const changes = Object.entries(status.approval?.changes ?? {});
+  const brief = (value: unknown) => {
+    const text = formatChangedValue(value).replace(/\s+/g, ' ');
+    return text.length > SUMMARIZED_VALUE_LENGTH ? `${text.slice(0, SUMMARIZED_VALUE_LENGTH)}…` : text;
+  };
+
+  const shown = changes.slice(0, SUMMARIZED_CHANGES).map(([path, change]) => `${path}: ${brief(change.old)} → ${brief(change.new)}`);
+  return [...shown, ...(changes.length > shown.length ? ['…'] : [])].join('; ');
 }
 
 /** Milliseconds from the first event to the last, or to `now` if the operation is in progress. */

@@ -52,3 +52,6 @@ export function changedFields(before: unknown, after: unknown, path = ''): { pat
   if (!isObject(before) || !isObject(after)) return JSON.stringify(before) === JSON.stringify(after) ? [] : [{ path, before, after }];
   return Object.keys({ ...before, ...after }).flatMap((key) => changedFields(before[key], after[key], path ? `${path}.${key}` : key));
 }
+
+/** The kinds whose resource with the same id is part of a resource, as its users see it. */
+export const partsOf = (plural: string) => (plural === 'applications' ? [plural, 'configs', 'secrets'] : [plural]);

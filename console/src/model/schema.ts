@@ -14,6 +14,7 @@ export interface JsonSchema {
   required?: string[];
   items?: JsonSchema;
   additionalProperties?: JsonSchema | boolean;
+  propertyNames?: JsonSchema;
   minimum?: number;
   maximum?: number;
   /** Added by `resolveSchema`: the kind that a value of the type `<Kind>Id` names. */
@@ -28,7 +29,8 @@ export function resolveSchema(schema: JsonSchema, root: JsonSchema): JsonSchema 
   if ($ref) {
     const kind = /(\w+)Id$/.exec($ref)?.[1];
     const target = resolveSchema(resolvePointer(root, $ref) ?? {}, root);
-    return { ...target, ...rest, ...(kind && { references: KIND_ABBREVIATIONS[kind] ?? kind }) };
+    const isDecimal = /\/(Decimal|Money)$/.test($ref);
+    return { ...target, ...rest, ...(isDecimal && { format: 'decimal' }), ...(kind && { references: KIND_ABBREVIATIONS[kind] ?? kind }) };
   }
   const [variant, ...others] = oneOf?.filter(({ type }) => type !== 'null') ?? [];
   if (variant && others.length === 0) return { ...resolveSchema(variant, root), ...rest };

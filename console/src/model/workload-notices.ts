@@ -96,5 +96,5 @@ export function isAlreadyReported({ alertname, name, member }: Labels, notices: 
 }
 
 export function alertNotice({ rule, alert, tone }: ActiveAlert, scope: string | undefined): Notice {
-  return { tone, subject: { name: 'alert', labels: alert.labels, summary: alert.annotations['summary'] ?? rule.name }, detail: '', scope };
+  return { tone, subject: { name: 'alert', labels: alert.labels, activeAt: alert.activeAt, summary: alert.annotations['summary'] ?? rule.name }, detail: '', scope };
 }

@@ -1,29 +1,29 @@
 <!-- Firing and pending alerts, silences and alerting rules. -->
 <script lang="ts">
   import { alerts } from '../api/alerts.svelte';
-  import { live } from '../api/live.svelte';
-  import { Mutation } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
+  import AlertLinks from '../components/telemetry/AlertLinks.svelte';
   import SilenceDialog from '../components/telemetry/SilenceDialog.svelte';
   import TelemetryError from '../components/telemetry/TelemetryError.svelte';
   import TelemetryWarnings from '../components/telemetry/TelemetryWarnings.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
-  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import ConfirmButton from '../components/ui/ConfirmButton.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { serverText, t, translate } from '../i18n/index.svelte';
-  import { type ActiveAlert, activeAlerts, alertingRules, identifyingLabels, runbookOf } from '../model/alert';
+  import { type ActiveAlert, activeAlerts, alertingRules, identifyingLabels, isHeartbeat, runbookOf } from '../model/alert';
   import { formatTime } from '../model/format';
   import type { Alert, Labels, Rule, Silence } from '../model/prometheus';
   import { explorePath, pathTo } from '../model/routes';
   import { withNames } from '../model/scope';
   import { runbookNames } from '../runbooks';
 
-  const mutation = new Mutation();
   const text = $derived(t().alerts);
   const rules = $derived(alertingRules(alerts.rules.value ?? []));
+  const firingCount = $derived(alerts.firing.filter((active) => !isHeartbeat(active)).length);
   const pending = $derived(activeAlerts(alerts.rules.value ?? [], 'pending'));
   const silences = $derived(alerts.alertmanager.value?.silences ?? []);
   /** The matchers of the silence being created. */
@@ -46,19 +46,18 @@
 
 {#snippet list(items: ActiveAlert[])}
   <ul class="item-list">
-    {#each items as { rule, alert, tone } (JSON.stringify(alert.labels))}
+    {#each items as active (JSON.stringify(active.alert.labels))}
+      {const { rule, alert, tone } = $derived(active)}
       {const silence = $derived(alerts.silenceOf(alert))}
-      {const { unit = '', dc = '', target_dc = dc } = $derived(alert.labels)}
       <li>
         <div>
-          <StatusLabel tone={alert.labels['severity'] === 'heartbeat' ? 'ok' : tone}><span>{serverText(alert.annotations['summary'] ?? rule.name)}</span></StatusLabel>
-          <p class="muted">{serverText(alert.annotations['description'])}</p>
+          <StatusLabel tone={isHeartbeat(active) ? 'ok' : tone}><span><Prose text={serverText(alert.annotations['summary'] ?? rule.name)} /></span></StatusLabel>
+          <p class="muted"><Prose text={serverText(alert.annotations['description'])} /></p>
           <p class="small muted">{severity(alert.labels)} · {rule.name} · {formatTime(alert.activeAt)}</p>
           {#if silence}<p class="small">{describe(silence)}</p>{/if}
         </div>
         <div class="toolbar">
-          {#if live.status?.units[unit]}<a href={pathTo('units', unit)}>{withNames(unit)}</a>{/if}
-          {#if live.status?.agents[target_dc]}<a href={pathTo('datacenters', target_dc)}>{target_dc}</a>{/if}
+          <AlertLinks {alert} />
           {#if rule.query}<a href={explorePath({ metrics: rule.query })}>{t().fields.metrics}</a>{/if}
           {@render actions(rule, alert)}
         </div>
@@ -74,26 +73,22 @@
 {:else if !alerts.rules.value}
   <Loading />
 {:else}
-  <p class="subtitle">{session.isTenantUser ? text.firingCount(alerts.firing.length) : text.count(alerts.firing.length, rules.length)}</p>
+  <p class="subtitle">{session.isTenantUser ? text.firingCount(firingCount) : text.count(firingCount, rules.length)}</p>
   {@render list(alerts.firing)}
   {#if pending.length > 0}<Section title={text.pending}>{@render list(pending)}</Section>{/if}
   {#if silences.length > 0}
     <Section title={t().silences.title}>
-      <ErrorMessage problem={mutation.problem} />
       <ul class="item-list">
         {#each silences as silence (silence.id)}
+          {const matchers = $derived(withNames(silence.matchers.map(({ name, value }) => `${name}=${value}`).join(', ')))}
           <li>
             <div>
-              <code>{silence.matchers.map(({ name, value }) => `${name}=${value}`).join(', ')}</code>
+              <code>{matchers}</code>
               <p class="muted">{describe(silence)}</p>
             </div>
-            <p>
-              <ActionButton
-                label={t().silences.expire}
-                permission="alerts.silence"
-                onclick={() => mutation.run(() => alerts.expire(silence))}
-              />
-            </p>
+            <div>
+              <ConfirmButton label={t().silences.expire} subject={matchers} effects={[t().silences.expireEffect]} permission="alerts.silence" onconfirm={() => alerts.expire(silence)} />
+            </div>
           </li>
         {/each}
       </ul>

@@ -6,6 +6,7 @@
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -45,7 +46,7 @@
         {const ready = $derived(readyCondition(status))}
         <p class="subtitle">
           <StatusLabel tone={ready?.status === 'False' ? 'critical' : 'warning'}>{t().capacity.unknown}</StatusLabel>
-          <span>{serverText(ready?.reason)}</span>
+          <span><Prose text={serverText(ready?.reason)} /></span>
         </p>
       {:else if !status.disk_limits_enforced}
         <p class="subtitle"><StatusLabel tone="warning">{t().capacity.noDiskLimits}</StatusLabel></p>

@@ -5,6 +5,7 @@
   import { Query } from '../api/request.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -34,7 +35,7 @@
           <td>{controller}</td>
           <td>{key}</td>
           <td>{formatTime(at)}</td>
-          <td>{serverText(error)}</td>
+          <td><Prose text={serverText(error)} /></td>
         {/snippet}
       </Table>
     </Section>

@@ -13,6 +13,7 @@
   import ActionButton from '../components/ui/ActionButton.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Properties from '../components/ui/Properties.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { serverText, t } from '../i18n/index.svelte';
@@ -39,7 +40,7 @@
     <div>
       <h1>{t().resources.located(withNames(unit), dc)}</h1>
       <StatusLabel tone={databaseTone({ view, dc })}>{t().replicas[replicaState(replica)]}</StatusLabel>
-      {#if problem}<p><StatusLabel tone="critical">{serverText(problem)}</StatusLabel></p>{/if}
+      {#if problem}<p><StatusLabel tone="critical"><Prose text={serverText(problem)} /></StatusLabel></p>{/if}
     </div>
     {#if dc !== view.unit.status.home}
       <div class="toolbar">
@@ -52,7 +53,7 @@
   </div>
   <Properties
     items={[
-      [t().fields.unit, unit, pathTo('units', unit)],
+      [t().fields.unit, withNames(unit), pathTo('units', unit)],
       [t().fields.dc, dc, pathTo('datacenters', dc)],
       [t().fields.address, databaseAddress(view, dc)],
       ['PostgreSQL', live.status?.agents[dc]?.versions?.['postgresql']],

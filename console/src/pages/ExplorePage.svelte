@@ -5,15 +5,18 @@
   import { SCRAPE_INTERVAL_MS } from '../api/telemetry';
   import LogExplorer from '../components/telemetry/LogExplorer.svelte';
   import MetricExplorer from '../components/telemetry/MetricExplorer.svelte';
+  import TimeInput from '../components/ui/TimeInput.svelte';
   import { t } from '../i18n/index.svelte';
-  import { formatDateInput, formatTime } from '../model/format';
+  import { formatTime } from '../model/format';
   import { RANGE_PRESETS, absoluteRange, parseRange } from '../model/range';
   import { navigate, route, withQuery } from '../router.svelte';
 
   let now = $state(live.now);
   const range = $derived(parseRange(route.query, now));
-  let from = $derived(formatDateInput(range.from));
-  let to = $derived(formatDateInput(range.to));
+  const shown = $derived(absoluteRange(range.from, range.to));
+  /** The times in the form while the user works in it. The clock does not move them. */
+  let draft = $state<Record<'from' | 'to', string | null | undefined>>();
+  const { from, to } = $derived(draft ?? shown);
   /** The query string for which a link was copied. */
   let shared = $state<string | null>(null);
   let hoveredTime = $state<number | null>(null);
@@ -23,9 +26,14 @@
     return () => clearInterval(timer);
   });
 
+  $effect(() => {
+    void route.query;
+    draft = undefined;
+  });
+
   function applyRange(event: SubmitEvent) {
     event.preventDefault();
-    navigate(withQuery(absoluteRange(Date.parse(from), Date.parse(to))));
+    navigate(withQuery(absoluteRange(Date.parse(from ?? ''), Date.parse(to ?? ''))));
   }
 
   /** Copies a link with an absolute time range. */
@@ -42,9 +50,9 @@
       <a href={withQuery({ last, from: '', to: '' })} aria-current={range.last === last ? 'true' : undefined}>{t().explore.last[last]}</a>
     {/each}
   </nav>
-  <form onsubmit={applyRange}>
-    <label>{t().explore.from} <input type="datetime-local" name="from" required max={to} bind:value={from} /></label>
-    <label>{t().explore.to} <input type="datetime-local" name="to" required min={from} bind:value={to} /></label>
+  <form onsubmit={applyRange} onfocusin={() => (draft ??= shown)}>
+    <TimeInput label={t().explore.from} name="from" required bind:value={() => from, (next) => (draft = { from: next, to })} />
+    <TimeInput label={t().explore.to} name="to" required earliest={from ? Date.parse(from) + 1_000 : undefined} bind:value={() => to, (next) => (draft = { from, to: next })} />
     <button>{t().apply}</button>
   </form>
   <!-- The clipboard is available only in secure contexts. -->
@@ -106,17 +114,14 @@
     font-weight: 600;
   }
 
-  .time label {
-    display: flex;
-    gap: var(--s2);
-    align-items: center;
+  form :global(:is(label, p)) {
     color: var(--muted);
+    font-size: var(--small);
   }
 
-  .time input {
-    width: auto;
-    padding: 4px var(--s1);
-    color: var(--foreground);
+  form > :global(div) {
+    width: 200px;
+    align-self: start;
   }
 
   .panes {

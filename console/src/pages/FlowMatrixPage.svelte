@@ -7,6 +7,8 @@
   import { session } from '../api/session.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import NumberInput from '../components/ui/NumberInput.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -81,7 +83,7 @@
         {t().fields.protocol}
         <select bind:value={form.protocol}><option value="tcp">TCP</option><option value="udp">UDP</option></select>
       </label>
-      <label>{t().fields.port} <input required type="number" min="1" max="65535" bind:value={form.port} /></label>
+      <label>{t().fields.port} <NumberInput required min={1} max={65535} bind:value={form.port} /></label>
       <button class="primary" disabled={verdict.busy}>{t().flows.check}</button>
     </form>
     <div class="more" role="status">
@@ -89,7 +91,7 @@
       {#if verdict.value}
         {const { allowed, reason, enforced, addresses } = $derived(verdict.value)}
         <p><StatusLabel tone={allowed ? 'ok' : 'critical'}>{t().flows[allowed ? 'allowed' : 'denied']}</StatusLabel></p>
-        <p>{serverText(reason)}</p>
+        <p><Prose text={serverText(reason)} /></p>
         {#if addresses?.length}<p>{t().flows.connectTo} <code>{addresses.join(',')}</code></p>{/if}
         <StatusLabel tone={enforced ? 'ok' : 'warning'}>{t().flows[enforced ? 'enforced' : 'notEnforced']}</StatusLabel>
       {/if}

@@ -5,6 +5,7 @@
   import { listResources } from '../api/resources';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import { localize, t } from '../i18n/index.svelte';
   import type { Resource } from '../model/resource';
@@ -24,10 +25,6 @@
   );
 </script>
 
-{#snippet prose(sentence: string)}
-  {#each sentence.split('`') as part, index (index)}{#if index % 2}<code>{part}</code>{:else}{part}{/if}{/each}
-{/snippet}
-
 <div class="page-header">
   <h1>{t().nav.handbook}</h1>
   <input type="search" aria-label={text.search} placeholder={text.search} bind:value={search} />
@@ -42,8 +39,8 @@
         <article>
           <h3>{localize(title)}</h3>
           <p class="small muted">{[`${id} v${version}`, text.levels[level], text.enforcements[enforcement], scope, ...zones].join(' · ')}</p>
-          <p>{@render prose(localize(rationale))}</p>
-          <p><strong>{text.remedy}</strong> {@render prose(localize(remedy))}</p>
+          <p><Prose text={localize(rationale)} /></p>
+          <p><strong>{text.remedy}</strong> <Prose text={localize(remedy)} /></p>
           <details>
             <summary>{text.source}</summary>
             {#each Object.entries({ 'rule.rego': rule, ...examples }) as [file, content] (file)}

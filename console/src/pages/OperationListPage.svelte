@@ -7,25 +7,22 @@
   import { listPeriod } from '../api/resources';
   import { scopes } from '../api/scopes.svelte';
   import { session } from '../api/session.svelte';
-  import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
-  import OperationControls from '../components/operations/OperationControls.svelte';
+  import ApprovalQueue from '../components/operations/ApprovalQueue.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
   import StartOperationButton from '../components/operations/StartOperationButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import PeriodInput from '../components/ui/PeriodInput.svelte';
-  import { operationTitle, t } from '../i18n/index.svelte';
+  import { t } from '../i18n/index.svelte';
   import { isFinished } from '../model/operation';
 
   const reports = new Query<EvidenceList>();
   const history = new Query<{ operations: Operation[]; reports: EvidenceList['items'] }>();
   let period = $state('');
-  let reviewing = $state.raw<Operation | null>(null);
 
   const operations = $derived(live.operations.filter(({ metadata }) => scopes.includes(metadata.scope)));
   // Reports have no scope.
   const listsReports = $derived(session.can('evidence.read') && !scopes.selected);
-  const awaiting = $derived(operations.filter(({ status }) => status.state === 'awaiting'));
   const finishedCount = $derived(live.operations.filter(isFinished).length);
 
   // A finished operation may have produced a report.
@@ -49,39 +46,12 @@
   <h1>{t().nav.operations}</h1>
   <div class="toolbar"><PeriodInput bind:value={period} /><StartOperationButton /></div>
 </div>
-{#if awaiting.length > 0}
-  <section>
-    <h2>{t().states.awaiting}</h2>
-    <ul class="item-list">
-      {#each awaiting as operation (operation.metadata.name)}
-        <li>
-          <div>
-            <strong>{operationTitle(operation)}</strong>
-            <p class="muted">{t().approval.requestedBy(operation.spec.requested_by)}</p>
-          </div>
-          <OperationControls {operation} onreview={() => (reviewing = operation)} />
-        </li>
-      {/each}
-    </ul>
-  </section>
-{/if}
+<ApprovalQueue {operations} />
 <ErrorMessage problem={history.problem ?? reports.problem} />
 {#if history.value}
   <OperationTable {...history.value} />
 {:else if live.status && !period}
-  <OperationTable operations={operations.filter((operation) => !awaiting.includes(operation))} reports={reports.value?.items ?? []} />
+  <OperationTable operations={operations.filter(({ status }) => status.state !== 'awaiting')} reports={reports.value?.items ?? []} />
 {:else if !history.problem}
   <Loading />
 {/if}
-{#if reviewing}<ApprovalDialog operation={reviewing} onclose={() => (reviewing = null)} />{/if}
-
-<style>
-  section {
-    display: grid;
-    gap: var(--s2);
-    margin-bottom: var(--s5);
-    padding: var(--s3) var(--s4);
-    border-left: 3px solid var(--warning);
-    background: var(--warning-soft);
-  }
-</style>

@@ -99,12 +99,13 @@
 {:else if !evidence.value}
   <h1>{id}</h1>
   <ErrorMessage problem={archived.problem} />
+  {#if !archived.problem}<p class="empty">{isMissing && !archived.busy ? t().operations.missing : t().loading}</p>{/if}
 {/if}
 
 {#if evidence.value}
   <EvidenceReport envelope={evidence.value} standalone={!operation} />
 {:else if evidence.problem}
   <ErrorMessage problem={evidence.problem} />
-{:else if finished && operation?.spec.type !== 'pipeline-run' && (!operation || session.can('evidence.read'))}
+{:else if operation && finished && operation.spec.type !== 'pipeline-run' && session.can('evidence.read')}
   <p class="empty">{t().evidence.none}</p>
 {/if}

@@ -3,11 +3,12 @@
   import { live } from '../api/live.svelte';
   import { scopes } from '../api/scopes.svelte';
   import Attention from '../components/notices/Attention.svelte';
+  import CreateButton from '../components/resources/CreateButton.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { t, translate } from '../i18n/index.svelte';
   import ScopeDashboard from '../kinds/ScopeDashboard.svelte';
-  import { outermost } from '../model/scope';
+  import { outermost, pathOf } from '../model/scope';
   import { withQuery } from '../router.svelte';
 
   const choices = $derived(scopes.selected ? [scopes.selected] : outermost(scopes.paths));
@@ -15,6 +16,18 @@
 </script>
 
 {#if definition}
+  {const scope = $derived(pathOf(definition.metadata))}
+  <div class="page-header">
+    <div>
+      <h1 translate="no">{scopes.displayName(scope) || scope}</h1>
+      <p class="muted">{translate(t().fields, definition.kind)} · {scope}</p>
+    </div>
+    <div class="toolbar">
+      {#if definition.kind === 'Tenant'}<CreateButton plural="projects" {scope} />{/if}
+      {#if definition.kind !== 'Environment'}<CreateButton plural="environments" {scope} />{/if}
+      <CreateButton primary plural="machines" {scope} />
+    </div>
+  </div>
   <ScopeDashboard {definition} />
 {:else}
   <div class="page-header"><h1>{t().nav.portal}</h1></div>

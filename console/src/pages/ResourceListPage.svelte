@@ -13,6 +13,7 @@
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import PeriodInput from '../components/ui/PeriodInput.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { serverText, t, translate } from '../i18n/index.svelte';
@@ -61,7 +62,7 @@
   <div>
     <h1>{title}</h1>
     {#if !extension}
-      <p class="muted">{serverText(kind.description)}</p>
+      <p class="muted"><Prose text={serverText(kind.description)} /></p>
     {:else if rows}
       <p class="muted">{t().resources.healthy(rows.filter((row) => healthOf(row)?.tone === 'ok').length, rows.length)}</p>
     {/if}

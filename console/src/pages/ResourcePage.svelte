@@ -1,4 +1,4 @@
-<!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
+<!-- Shows a resource of any kind as details, history or YAML, with its pending requests, edit, delete and the workflows that target it. -->
 <script lang="ts">
   import type { KindInfo, ProvisionStatus } from '../api/generated';
   import { apiPath, get } from '../api/http';
@@ -6,7 +6,9 @@
   import { isPermitted, setActionScope } from '../api/permissions.svelte';
   import { Query } from '../api/request.svelte';
   import { scopes } from '../api/scopes.svelte';
+  import AuditTable from '../components/audit/AuditTable.svelte';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
+  import ApprovalQueue from '../components/operations/ApprovalQueue.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import StartOperationButton from '../components/operations/StartOperationButton.svelte';
   import DeleteDialog from '../components/resources/DeleteDialog.svelte';
@@ -18,13 +20,15 @@
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Properties from '../components/ui/Properties.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { serverText, t } from '../i18n/index.svelte';
   import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf } from '../kinds';
   import { healthOf } from '../kinds/health';
   import { RESTORABLE, provisionCause } from '../model/cloud';
-  import type { Resource } from '../model/resource';
+  import { affects } from '../model/operation';
+  import { type Resource, partsOf } from '../model/resource';
   import { pathTo } from '../model/routes';
   import type { JsonSchema } from '../model/schema';
   import { idOf, innerScope, levelOf, lineage, withNames } from '../model/scope';
@@ -52,7 +56,13 @@
   /** The platform derives a service's application, and refuses to change or delete that application alone. */
   const belongsToService = $derived(plural === 'applications' && !!live.applications[name]?.spec.service_generation);
   const tabs = $derived.by(() => {
-    const contents = { overview: extension ?? Overview, configuration: resource && !belongsToService && extension?.Configuration, details: resource, yaml: resource };
+    const contents = {
+      overview: extension ?? Overview,
+      configuration: resource && !belongsToService && extension?.Configuration,
+      details: resource,
+      history: resource && isPermitted('audit.read', innerScope(resource)),
+      yaml: resource,
+    };
     return (Object.keys(contents) as (keyof typeof contents)[]).filter((tab) => contents[tab]);
   });
   const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
@@ -98,8 +108,9 @@
     {/if}
   </div>
 </div>
-{#if cause}<p class="subtitle">{withNames(serverText(cause))}</p>{/if}
+{#if cause}<p class="subtitle"><Prose text={withNames(serverText(cause))} /></p>{/if}
 <ErrorMessage problem={query.problem} />
+<ApprovalQueue operations={live.operations.filter((operation) => partsOf(plural).some((part) => affects(operation, part, name)))} />
 {#if row}
   <div class="tabs">
     {#each tabs as tab (tab)}<a href={withQuery({ tab })} aria-current={tab === activeTab}>{t().resources.tabs[tab]}</a>{/each}
@@ -112,6 +123,8 @@
     <Overview {resource} />
   {:else if activeTab === 'configuration' && extension?.Configuration}
     <extension.Configuration {name} />
+  {:else if activeTab === 'history'}
+    <AuditTable filter={{ object: partsOf(plural).map((part) => `${part}/${name}`).join() }} />
   {:else if activeTab === 'yaml'}
     <YamlLibrary>
       {#snippet children({ stringify })}<pre class="card">{stringify(resource)}</pre>{/snippet}

@@ -6,6 +6,7 @@
   import { scopes } from '../api/scopes.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import Prose from '../components/ui/Prose.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -56,12 +57,12 @@
   {#each teams.filter(([, card]) => card.findings.length > 0) as [team, { findings }] (team)}
     <Section title="{text.findings} · {team}">
       <Table label="{text.findings} · {team}" columns={[text.standard, t().fields.state, text.subject, text.finding, text.remedy]} items={findings}>
-        {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, message, remedy })}
+        {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, scope, message, remedy })}
           <td><a href="/handbook{queryString({ search: standard })}">{standard}</a></td>
           <td class="nowrap">{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
-          <td>{translate(t().resources.kinds, kind)} {name}</td>
-          <td>{serverText(message)}</td>
-          <td>{localize(remedy).replaceAll('`', '')}</td>
+          <td>{translate(t().resources.kinds, kind)} {name}<p class="small muted">{scope}</p></td>
+          <td><Prose text={serverText(message)} /></td>
+          <td><Prose text={localize(remedy)} /></td>
         {/snippet}
       </Table>
     </Section>

@@ -1,8 +1,9 @@
 <!-- Lists and manages users and service accounts. -->
 <script lang="ts">
   import type { User, UserList } from '../api/generated';
-  import { get } from '../api/http';
+  import { apiPath, get } from '../api/http';
   import { Query } from '../api/request.svelte';
+  import AccountButtons from '../components/access/AccountButtons.svelte';
   import ServiceTokensButton from '../components/access/ServiceTokensButton.svelte';
   import UserDialog from '../components/access/UserDialog.svelte';
   import UserStatus from '../components/access/UserStatus.svelte';
@@ -32,7 +33,7 @@
 <ErrorMessage problem={users.problem} />
 {#if users.value}
   {const columns = $derived([t().signIn.user, t().users.display, t().users.roles, t().fields.status, t().fields.created_at, t().fields.actions])}
-  <Table label={t().nav.users} {columns} items={users.value.items}>
+  <Table label={t().nav.users} {columns} items={users.value.items} key={({ name }) => name}>
     {#snippet row(user)}
       <th class="nowrap">{user.name}</th>
       <td>{user.display}</td>
@@ -40,8 +41,11 @@
       <td class="nowrap"><UserStatus {user} /></td>
       <td class="nowrap">{formatTime(user.created_at)}</td>
       <td>
-        <ActionButton label="{t().resources.edit}…" permission="users.write" onclick={() => (editing = user)} />
-        {#if user.service}<ServiceTokensButton user={user.name} permission="access-tokens.write" />{/if}
+        <div class="toolbar">
+          <ActionButton label="{t().resources.edit}…" permission="users.write" onclick={() => (editing = user)} />
+          {#if user.service}<ServiceTokensButton user={user.name} permission="access-tokens.write" />{/if}
+          <AccountButtons {user} path={apiPath('users', user.name)} permission="users.write" deleteLabel={t().users.delete} onchanged={reload} />
+        </div>
       </td>
     {/snippet}
   </Table>

@@ -113,6 +113,7 @@ export function names() {
     kinds: kinds.map(({ properties }) => properties.kind.enum[0]),
     nav: inRust(/^ {4}const PLURAL: &'static str = "(\w+)"/gm),
     workflows: [...workflows.keys(), ...inRust(/^ {4}const TYPE: &'static str = "([\w-]+)"/gm)],
+    actions: inRust(/^ {4}\w+ = "([\w.-]+)", (?:Denied|Change|Start);/gm),
     steps: inRust(/Step::new\([^";]*"([\w-]+)"/g),
     events: inRust(/\.(?:log\w*|fail|finish)\(\s*(?:[\w:]+,\s*)?"([\w-]+)",/g),
   };

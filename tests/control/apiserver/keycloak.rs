@@ -21,6 +21,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::console::pages::run_script;
+
 const TOTP_SECRET: &[u8; 20] = b"twenty bytes of totp";
 const START_TIMEOUT: Duration = Duration::from_secs(400);
 
@@ -195,6 +197,12 @@ async fn members_sign_in_through_their_own_keycloak() {
     assert_eq!(sign_in(&mut qian, "qian", Some("emei")).await.status(), 200);
     assert_eq!(qian.get("/v1/tenants/emei").await, 200);
     assert!(!qian.get("/v1/tenants/other").await.is_success());
+
+    let urls = [
+        format!("http://{console}"),
+        format!("http://127.0.0.1:{port}"),
+    ];
+    run_script("keycloak", "light,phone", &[&urls[0], &urls[1], PASSWORD]).await;
 
     // The provider speaks neither for the platform's own users nor for another tenant.
     for (user, tenant) in [("li", Some("emei")), ("li", None), ("qian", Some("other"))] {

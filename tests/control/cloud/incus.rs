@@ -8,12 +8,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use dujiang_api::Document;
+use dujiang_harness::browser::{PASSWORD, signed_in};
 use dujiang_harness::server::{TestServer, problem};
 use dujiang_harness::tenants::{id, make_cloud};
 use dujiang_types::Code;
 use nix::sched::{CloneFlags, setns};
 use reqwest::Method;
 use serde_json::{Value, json};
+
+use crate::console::pages::run_script;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/incus");
 const URL: &str = "https://10.200.0.1:8443";
@@ -270,6 +273,17 @@ fn incus_conforms() {
             before.as_array().unwrap().len()
         );
         crate::cloud::incus_conformance::check(&cloud.server).await;
+    });
+}
+
+#[test]
+#[ignore = "engines: needs root to run Incus"]
+fn incus_machine_is_managed_in_a_browser() {
+    with_cluster(async |mut cloud| {
+        let console = cloud.server.open_console().await;
+        signed_in(&cloud.server, console, "chen", &["tenant-admin@emei"]).await;
+        let url = format!("http://{console}");
+        run_script("machines", "light,phone", &[&url, PASSWORD]).await;
     });
 }
 

@@ -1,4 +1,4 @@
 //! The web console in a real browser.
 
-mod pages;
+pub(crate) mod pages;
 mod tenant_jobs;

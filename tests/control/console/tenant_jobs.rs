@@ -1,11 +1,15 @@
-//! The daily jobs of a tenant in the console (`console/browser/tenant-jobs.mjs`), on fake hosts and a fake Incus.
+//! The jobs of a tenant in the console (`tenant-jobs.mjs` and `keyboard-jobs.mjs` in `console/browser`), on fake hosts and a
+//! fake Incus.
 
 use dujiang_harness::browser::{PASSWORD, signed_in};
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::fake_incus;
 use dujiang_harness::server::TestServer;
 use dujiang_harness::tenants::{id, make_cloud};
-use dujiang_store::{Txn, resources};
+use dujiang_iaas::billing::Month;
+use dujiang_iaas::billing::metering::Interval;
+use dujiang_iaas::kinds::Meter;
+use dujiang_store::Txn;
 use serde_json::json;
 
 use crate::console::pages::run_script;
@@ -15,32 +19,36 @@ const PIPELINE: &str = "emei/web/loans";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenant_does_ten_jobs_in_chinese() {
-    Box::pin(run_jobs("light")).await;
+    Box::pin(run_jobs("tenant-jobs", "light")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: repeats the tenant's jobs in two more views"]
 async fn tenant_jobs_work_in_dark_and_on_phone() {
-    Box::pin(run_jobs("dark,phone")).await;
+    for script in ["tenant-jobs", "keyboard-jobs"] {
+        Box::pin(run_jobs(script, "dark,phone")).await;
+    }
 }
 
-async fn run_jobs(views: &str) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: drives a browser"]
+async fn main_jobs_need_only_a_keyboard() {
+    Box::pin(run_jobs("keyboard-jobs", "light")).await;
+}
+
+async fn run_jobs(script: &str, views: &str) {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;
+    close_month(&mut server).await;
     fake_incus::add_pool(&server, "dev-test").await;
     let hosts = fake_hosts::start(&server).await;
     deploy_two_releases(&server, &hosts).await;
-    issue_invoice(&server).await;
 
     let console = server.open_console().await;
     signed_in(&server, console, "chen", &["tenant-admin@emei"]).await;
     signed_in(&server, console, "admin", &["administrator", "operator"]).await;
-    run_script(
-        "tenant-jobs",
-        views,
-        &[&format!("http://{console}"), PASSWORD],
-    )
-    .await;
+    signed_in(&server, console, "li", &["approver"]).await;
+    run_script(script, views, &[&format!("http://{console}"), PASSWORD]).await;
 }
 
 async fn deploy_two_releases(server: &TestServer, hosts: &FakeHosts) {
@@ -67,17 +75,26 @@ async fn deploy_two_releases(server: &TestServer, hosts: &FakeHosts) {
     }
 }
 
-/// Writes an invoice directly to the store, because billing issues an invoice only at the end of a month.
-async fn issue_invoice(server: &TestServer) {
-    let app = server.app();
-    let line = json!({"scope": "emei/web/dev", "meter": "cpu", "price_list": "first", "quantity": "744", "price": "0.12", "amount": "89.28"});
-    let spec = json!({"month": "2026-01", "currency": "EUR", "lines": [line], "total": "89.28"});
-    let input = json!({"metadata": {"scope": "emei"}, "spec": spec});
+/// Records that one vCPU ran throughout a past month, and waits until billing has issued that month's invoice.
+async fn close_month(server: &mut TestServer) {
+    let month = "2026-01".parse::<Month>().unwrap().seconds();
+    let usage = Interval {
+        payer: "emei".to_owned(),
+        resource: format!("machines/{}", id("emei/web/dev/batch")),
+        scope: "emei/web/dev".to_owned(),
+        quantities: [(Meter::Cpu, 1)].into(),
+        start: month.start,
+        end: Some(month.end),
+    };
+    let txn = Txn::new()
+        .put(usage.key(), json!(usage).to_string())
+        .delete("billing/invoiced-until");
 
-    let kind = app.kind("invoices").unwrap();
-    let invoice = kind
-        .decode(&id("emei/emei-2026-01"), &input, None, app.now())
-        .unwrap();
-    let txn = Txn::new().put(kind.key(invoice.id()), resources::encode(&invoice).unwrap());
-    app.commit(txn).await.unwrap();
+    server.kill();
+    let outcome = server.open_store().await.transact(txn).await.unwrap();
+    assert!(outcome.committed().is_some());
+    server.restart().await;
+    server
+        .wait_for("/v1/invoices", |list| list["items"][0].is_object())
+        .await;
 }

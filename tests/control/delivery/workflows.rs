@@ -1,9 +1,9 @@
 //! Fault injection into the workflows of the delivery service, on fake hosts.
 
 use async_trait::async_trait;
+use dujiang_api::Kind as _;
 use dujiang_api::application::ApplicationSpec;
 use dujiang_api::application::canary::{CanarySample, TrackSample};
-use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_assignment::Work;
 use dujiang_control_core::cache::ResourceCache;

@@ -7,7 +7,10 @@
   import { session } from '../../api/session.svelte';
   import { serverText, t } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
+  import ConfirmButton from '../ui/ConfirmButton.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import NumberInput from '../ui/NumberInput.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Secret from '../ui/Secret.svelte';
 
   let { user }: { user: string } = $props();
@@ -18,7 +21,7 @@
   const mutation = new Mutation();
   const path = $derived(`/v1/users/${encodeURIComponent(user)}/tokens`);
   const daysMax = $derived(user === session.user ? DAYS_MAX.user : DAYS_MAX.service);
-  let tokens = $state.raw<AccessToken[]>([]);
+  let tokens = $state.raw<AccessToken[]>();
   let form = $state({ label: '', days: 30 });
   let created = $state.raw<AccessTokenResponse>();
 
@@ -28,11 +31,7 @@
 
   onMount(() => void mutation.run(load));
 
-  const revoke = (id: string) =>
-    mutation.run(async () => {
-      await send('DELETE', `${path}/${id}`);
-      await load();
-    });
+  const revoke = (id: string) => send('DELETE', `${path}/${id}`).then(load);
 
   async function create(event: SubmitEvent) {
     event.preventDefault();
@@ -51,7 +50,7 @@
   {#if created.pending_approval}<p><a href="/operations">{t().approval.required}</a></p>{/if}
 {/if}
 <ul class="item-list more">
-  {#each tokens as token (token.id)}
+  {#each tokens ?? [] as token (token.id)}
     <li>
       <div>
         <strong>{token.label || token.id}</strong>
@@ -59,19 +58,17 @@
           {token.used_at > token.created_at ? t().tokens.used(formatTime(token.used_at)) : t().tokens.unused} ·
           {t().tokens.expires(formatTime(token.expires_at))}
         </p>
-        {#if token.refusal}<p class="small">{serverText(token.refusal)}</p>{/if}
+        {#if token.refusal}<p class="small"><Prose text={serverText(token.refusal)} /></p>{/if}
       </div>
-      <button type="button" disabled={mutation.busy} onclick={() => revoke(token.id)}>
-        {t().tokens.revoke} <span class="sr-only">{token.label || token.id}</span>
-      </button>
+      <ConfirmButton label={t().tokens.revoke} subject={token.label || token.id} effects={[t().tokens.revokeEffect]} permission onconfirm={() => revoke(token.id)} />
     </li>
   {:else}
-    <li class="muted">{t().empty}</li>
+    {#if !mutation.problem}<li class="muted">{tokens ? t().empty : t().loading}</li>{/if}
   {/each}
 </ul>
 <form onsubmit={create}>
   <label>{t().tokens.label} <input name="label" maxlength="100" required bind:value={form.label} /></label>
-  <label>{t().tokens.days} <input type="number" name="days" min="1" max={daysMax} required bind:value={form.days} /></label>
+  <label>{t().tokens.days} <NumberInput name="days" min={1} max={daysMax} required bind:value={form.days} /></label>
   <ErrorMessage problem={mutation.problem} />
   <div><button disabled={mutation.busy}>{t().tokens.create}</button></div>
 </form>

@@ -4,14 +4,16 @@
   import { apiPath, get, send } from '../../api/http';
   import { createJoinToken } from '../../api/join';
   import { live } from '../../api/live.svelte';
-  import { Mutation, Query } from '../../api/request.svelte';
+  import { Query } from '../../api/request.svelte';
   import { serverText, t } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import ActionButton from '../ui/ActionButton.svelte';
+  import ConfirmButton from '../ui/ConfirmButton.svelte';
   import CopyField from '../ui/CopyField.svelte';
   import DurationSelect from '../ui/DurationSelect.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
 
   let { host }: { host: string } = $props();
@@ -19,13 +21,12 @@
   const POLL_MS = 5_000;
 
   const tokens = new Query<JoinToken[]>();
-  const mutation = new Mutation();
   const text = $derived(t().join);
   let hours = $state(1);
   let created = $state.raw<{ command: string; token: JoinToken } | null>(null);
 
   const fetchTokens = async () => (await get<JoinTokenList>('/v1/tokens')).items.filter((token) => token.host === host);
-  const revoke = (id: string) => mutation.run(() => send('DELETE', apiPath('tokens', id)).then(() => tokens.load(fetchTokens)));
+  const revoke = (id: string) => send('DELETE', apiPath('tokens', id)).then(() => tokens.load(fetchTokens));
 
   async function onsubmit() {
     created = await createJoinToken(host, hours);
@@ -72,13 +73,13 @@
         {:else}
           <div class="toolbar">
             {#if refusal}
-              {serverText(refusal)}
+              <span><Prose text={serverText(refusal)} /></span>
             {:else if pending_approval}
               <a href="/operations">{t().states.awaiting}</a>
             {:else}
               {t().tokens.expires(formatTime(expires_at))}
             {/if}
-            <ActionButton label={t().tokens.revoke} permission="tokens.write" onclick={() => revoke(id)} />
+            <ConfirmButton label={t().tokens.revoke} subject={id} effects={[t().tokens.revokeEffect]} permission="tokens.write" onconfirm={() => revoke(id)} />
           </div>
         {/if}
       </li>
@@ -86,5 +87,5 @@
       {#if tokens.value}<li class="muted">{t().empty}</li>{/if}
     {/each}
   </ul>
-  <ErrorMessage problem={mutation.problem ?? tokens.problem} />
+  <ErrorMessage problem={tokens.problem} />
 </Section>

@@ -11,6 +11,7 @@
   import Loading from '../ui/Loading.svelte';
   import Section from '../ui/Section.svelte';
   import Table from '../ui/Table.svelte';
+  import AccountButtons from './AccountButtons.svelte';
   import MemberDialog from './MemberDialog.svelte';
   import ServiceTokensButton from './ServiceTokensButton.svelte';
   import UserStatus from './UserStatus.svelte';
@@ -24,6 +25,7 @@
 
   const title = $derived(t().members.of(scope ?? tenant));
   const columns = $derived([t().signIn.user, t().users.display, t().users.roles, t().fields.status, t().fields.actions]);
+  const pathOf = ({ name }: User) => apiPath('tenants', tenant, 'members', name.split('@')[0]!);
   const hasRole = ({ roles }: User) => !scope || roles.some((grant) => isWithin(scope, splitGrant(grant).scope));
 
   function reload() {
@@ -37,15 +39,18 @@
   {#snippet aside()}<ActionButton label="{t().members.add}…" permission="members.write" onclick={() => (editing = null)} />{/snippet}
   <ErrorMessage problem={members.problem} />
   {#if members.value}
-    <Table label={title} {columns} items={members.value.items.filter(hasRole)}>
+    <Table label={title} {columns} items={members.value.items.filter(hasRole)} key={({ name }) => name}>
       {#snippet row(user)}
         <th class="nowrap">{user.name}</th>
         <td>{user.display}</td>
         <td>{user.roles.map((grant) => formatGrant(t().roles, grant)).join(', ')}</td>
         <td class="nowrap"><UserStatus {user} /></td>
         <td>
-          <ActionButton label="{t().members.manage}…" permission="members.write" onclick={() => (editing = user)} />
-          {#if user.service}<ServiceTokensButton user={user.name} permission="members.write" />{/if}
+          <div class="toolbar">
+            <ActionButton label="{t().members.manage}…" permission="members.write" onclick={() => (editing = user)} />
+            {#if user.service}<ServiceTokensButton user={user.name} permission="members.write" />{/if}
+            <AccountButtons {user} path={pathOf(user)} permission="members.write" deleteLabel={t().members.remove} onchanged={reload} />
+          </div>
         </td>
       {/snippet}
     </Table>

@@ -1,17 +1,17 @@
 <!-- A user's new one-time password, or the requester's share of it while the change awaits approval. -->
 <script lang="ts">
-  import type { OperationResponse } from '../../api/generated';
+  import type { OperationResponse, User } from '../../api/generated';
   import { t } from '../../i18n/index.svelte';
   import Secret from '../ui/Secret.svelte';
 
-  let { name, password, pending }: { name: string; password: string; pending: OperationResponse | undefined } = $props();
+  let { name, response }: { name: string; response: User | OperationResponse } = $props();
 </script>
 
-{#if pending}
+{#if 'spec' in response}
   <p class="subtitle">{t().approval.required}</p>
-  {#if pending.password_share}
-    <Secret title={t().approval.share(1, name)} texts={[pending.password_share]} note={t().approval.shareNote} />
+  {#if response.password_share}
+    <Secret title={t().approval.share(1, name)} texts={[response.password_share]} note={t().approval.shareNote} />
   {/if}
-{:else}
-  <Secret title={t().users.password(name)} texts={[password]} note={t().users.note} />
+{:else if response.one_time_password}
+  <Secret title={t().users.password(name)} texts={[response.one_time_password]} note={t().users.note} />
 {/if}

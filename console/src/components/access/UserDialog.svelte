@@ -1,8 +1,7 @@
-<!-- Creates or edits a user, or resets their credentials. Some changes require approval. -->
+<!-- Creates or edits a user. Some changes require approval. -->
 <script lang="ts">
   import type { OperationResponse, User, UserRequest } from '../../api/generated';
   import { apiPath, precondition, send } from '../../api/http';
-  import { Mutation } from '../../api/request.svelte';
   import { t, translate } from '../../i18n/index.svelte';
   import { isScoped, parseGrants } from '../../model/grant';
   import { TENANT_ROLES } from '../../model/scope';
@@ -11,15 +10,13 @@
 
   let { user, onclose }: { user: User | null; onclose: () => void } = $props();
 
-  const mutation = new Mutation();
   // svelte-ignore state_referenced_locally
   const { name = '', display = '', roles = [], disabled = false, service = false, provider_name = '', revision } = user ?? {};
   const form = $state({ name, display, disabled, service, provider_name });
   let globalRoles = $state(roles.filter((grant) => !isScoped(grant)));
   let scopedRoles = $state(roles.filter(isScoped).join(' '));
   let tenantScope = $state('');
-  let password = $state('');
-  let pending = $state.raw<OperationResponse>();
+  let response = $state.raw<User | OperationResponse>();
 
   const tenantRoles = $derived(globalRoles.filter((role) => TENANT_ROLES.includes(role)));
   const withScope = (role: string) => (tenantRoles.includes(role) && tenantScope.trim() ? `${role}@${tenantScope.trim()}` : role);
@@ -29,25 +26,17 @@
     globalRoles = isGranted ? [...globalRoles, role] : globalRoles.filter((other) => other !== role);
   }
 
-  function showResult(response: User | OperationResponse) {
-    if ('spec' in response) pending = response;
-    else password = response.one_time_password ?? '';
-  }
-
   async function onsubmit() {
     const { name, ...fields } = form;
-    showResult(await send('PUT', apiPath('users', name), { ...fields, roles: grants } satisfies UserRequest, precondition(revision)));
+    response = await send('PUT', apiPath('users', name), { ...fields, roles: grants } satisfies UserRequest, precondition(revision));
   }
-
-  const reset = () => mutation.run(async () => showResult(await send('POST', apiPath('users', name, 'reset'), {})));
 </script>
 
 <FormDialog
   title={name || t().users.create}
   submitLabel={t().save}
-  disabled={grants.length === 0}
-  hasResult={!!(password || pending)}
-  {mutation}
+  blocked={grants.length === 0 && t().forms.chooseRole}
+  hasResult={!!response && ('spec' in response || !!response.one_time_password)}
   {onsubmit}
   {onclose}
 >
@@ -89,10 +78,7 @@
   {:else}
     <label><input type="checkbox" bind:checked={form.service} /> {t().users.service}</label>
   {/if}
-  {#snippet buttons()}
-    {#if user && !service}<button type="button" disabled={mutation.busy} onclick={reset}>{t().users.reset}</button>{/if}
-  {/snippet}
   {#snippet result()}
-    <UserChangeResult name={form.name} {password} {pending} />
+    <UserChangeResult name={form.name} response={response!} />
   {/snippet}
 </FormDialog>

@@ -7,6 +7,7 @@
   import { idOf } from '../../model/scope';
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -29,7 +30,7 @@
       <WorkflowButton type={`backup-${subject}`} params={target} subject={metadata.name} permission="applications.backup" blocked={!isReady && text.states.unready} />
     </div>
   {/snippet}
-  {#if record?.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> {serverText(record.backup_failure)}</p>{/if}
+  {#if record?.backup_failure}<p class="subtitle"><StatusLabel tone="critical">{text.backupFailed}</StatusLabel> <Prose text={serverText(record.backup_failure)} /></p>{/if}
   {#if backups.length > 0}
     <Table label={nav.backups} columns={[fields.backup, fields.at, { numeric: text.size }, fields.actions]} items={backups} key={({ id }) => id}>
       {#snippet row(backup)}

@@ -14,6 +14,7 @@
   import ScopeSelect from '../resources/ScopeSelect.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import NumberInput from '../ui/NumberInput.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   interface Props {
@@ -68,7 +69,7 @@
 <FormDialog
   title={original ? `${text.update} ${original.metadata.name}` : t().resources.create(translate(t().resources.kinds, 'service'))}
   effects={original ? text.effects.update : text.effects.create}
-  disabled={!selected}
+  blocked={!selected && (catalog.busy ? t().loading : t().empty)}
   {onsubmit}
   {onclose}
 >
@@ -98,9 +99,9 @@
           {#each versions.slice(Math.max(0, versions.indexOf(original?.spec.version ?? ''))) as version (version)}<option>{version}</option>{/each}
         </select>
       </label>
-      <label>{t().fields.memory_mib} <input type="number" min={memory_mib} placeholder={String(memory_mib)} bind:value={settings.memory_mib} /></label>
-      <label>{t().fields.cpu_millis} <input type="number" min="10" placeholder={t().resources.default} bind:value={settings.cpu_millis} /></label>
-      <label>{t().fields.volume_mib} <input type="number" min={volumeMin} placeholder={String(volumeMin)} bind:value={settings.volume_mib} /></label>
+      <label>{t().fields.memory_mib} <NumberInput min={memory_mib} placeholder={String(memory_mib)} bind:value={settings.memory_mib} /></label>
+      <label>{t().fields.cpu_millis} <NumberInput min={10} placeholder={t().resources.default} bind:value={settings.cpu_millis} /></label>
+      <label>{t().fields.volume_mib} <NumberInput min={volumeMin} placeholder={String(volumeMin)} bind:value={settings.volume_mib} /></label>
       {#each Object.entries(parameters) as [key, parameter] (key)}
         <div translate="no">
           <label>{key} <input placeholder={parameter.default} aria-describedby="{id}-{key}" autocapitalize="none" spellcheck="false" bind:value={settings.parameters[key]} /></label>

@@ -5,6 +5,7 @@
   import { serverText, t } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
   import { idOf } from '../../model/scope';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -34,7 +35,7 @@
         <td>{uses[name] ?? '–'}</td>
         <td>
           {#if errors[name]}
-            <StatusLabel tone="critical">{serverText(errors[name])}</StatusLabel>
+            <StatusLabel tone="critical"><Prose text={serverText(errors[name])} /></StatusLabel>
           {:else}
             <StatusLabel tone={binding?.has_account ? 'ok' : 'warning'}>{binding?.has_account ? text.hasAccount : text.awaitsAccount}</StatusLabel>
           {/if}

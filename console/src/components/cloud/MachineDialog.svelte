@@ -70,7 +70,12 @@
   }
 </script>
 
-<FormDialog title={t().cloud.createMachine} disabled={!form.flavor || !form.image || offers.busy || refused.has(form.flavor)} {onsubmit} {onclose}>
+<FormDialog
+  title={t().cloud.createMachine}
+  blocked={offers.busy ? t().loading : (!form.flavor || !form.image || refused.has(form.flavor)) && t().forms.chooseUsableFlavor}
+  {onsubmit}
+  {onclose}
+>
   <ScopeSelect label={t().fields.environment} options={owners} bind:value={form.scope} />
   <NameInput parent={form.scope} bind:value={form.name} />
   <label>

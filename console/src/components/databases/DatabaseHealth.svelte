@@ -7,8 +7,10 @@
   import { scopes } from '../../api/scopes.svelte';
   import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
+  import { route } from '../../router.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import HealthTable from './HealthTable.svelte';
@@ -30,6 +32,11 @@
   let selected = $state<{ topic: string; seconds: number; at: string }>();
   const select = (topic: string, seconds = PERIODS[topic]?.[0] ?? 0) => (selected = { topic, seconds, at: new Date().toISOString() });
 
+  // An alert links to the report that shows its cause.
+  const linkedTopic = route.query.get('health') ?? '';
+  const isLinked = Object.hasOwn(PERIODS, linkedTopic);
+  if (isLinked) select(linkedTopic);
+
   $effect(() => {
     if (!selected) return;
     const query = new URLSearchParams({ topic: selected.topic, range_s: `${selected.seconds}`, ...(unit ? { unit, limit: '50' } : { scope: scopes.selected }) });
@@ -46,7 +53,7 @@
 </script>
 
 <Section title={text.title}>
-  <div class="toolbar">
+  <div class="toolbar" {@attach (toolbar) => void (isLinked && toolbar.scrollIntoView({ block: 'center' }))}>
     {#each Object.keys(PERIODS) as topic (topic)}
       <button aria-pressed={selected?.topic === topic} onclick={() => select(topic)}>{translate(text.topics, topic)}</button>
     {/each}
@@ -63,10 +70,10 @@
     <ErrorMessage problem={report.problem} />
     {#if report.value}
       {#each report.value.warnings ?? [] as warning (warning)}
-        <p><StatusLabel tone="warning">{serverText(warning)}</StatusLabel></p>
+        <p><StatusLabel tone="warning"><Prose text={serverText(warning)} /></StatusLabel></p>
       {/each}
       {#each Object.entries(report.value.missing) as [id, cause] (id)}
-        <p><StatusLabel tone="warning">{text.missing(live.unitLabel(id))}</StatusLabel> {serverText(cause)}</p>
+        <p><StatusLabel tone="warning">{text.missing(live.unitLabel(id))}</StatusLabel> <Prose text={serverText(cause)} /></p>
       {/each}
       <HealthTable label={translate(text.topics, selected.topic)} report={report.value} />
       {#if report.value.is_truncated}<p class="muted">{text.truncated}</p>{/if}

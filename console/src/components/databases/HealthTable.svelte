@@ -1,12 +1,14 @@
-<!-- The rows of a health report, with a small chart for each trend, and a dialog for a statement's plan. -->
+<!-- The rows of a health report, with a small chart for each trend, a dialog for a statement's plan, and a button that ends a session. -->
 <script lang="ts">
   import type { HealthFormat, HealthReport, StatementPlan } from '../../api/generated';
   import { apiPath, get } from '../../api/http';
   import { live } from '../../api/live.svelte';
+  import { isPermitted } from '../../api/permissions.svelte';
   import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
   import { formatMetric, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
+  import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import Dialog from '../ui/Dialog.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
@@ -20,6 +22,7 @@
   const explain = (unit: string, id: string) => plan.load(() => get(`${apiPath('units', unit, 'plan')}?query_id=${encodeURIComponent(id)}`, TIMEOUT_MS));
 
   const text = $derived(t().databaseHealth);
+  const hasSessions = $derived(report.columns.some(({ name }) => name === 'pid'));
   const isNumeric = (format: HealthFormat) => format !== 'text' && format !== 'trend';
   const headings = $derived(report.columns.map(({ name, format }) => (isNumeric(format) ? { numeric: translate(text.columns, name) } : translate(text.columns, name))));
 </script>
@@ -34,7 +37,7 @@
   </svg>
 {/snippet}
 
-<Table {label} columns={[t().fields.unit, ...headings]} items={report.rows}>
+<Table {label} columns={[t().fields.unit, ...headings, ...(hasSessions ? [t().fields.actions] : [])]} items={report.rows}>
   {#snippet row({ unit, values })}
     <td><a href={pathTo('units', unit)}>{live.unitLabel(unit)}</a></td>
     {#each report.columns as { name, format } (name)}
@@ -49,6 +52,20 @@
         {:else}<code translate="no">{value}</code>{/if}
       </td>
     {/each}
+    {#if hasSessions}
+      {const pid = $derived(Number(values['pid']))}
+      <td>
+        <WorkflowButton
+          type="cancel-session"
+          label={text.endSession}
+          params={{ database: unit, pid, terminate: true }}
+          subject={[pid, values['user'], values['application'], live.unitLabel(unit)].filter(Boolean).join(' · ')}
+          permission={isPermitted('databases.maintain', live.status?.units[unit]?.unit.metadata.scope)}
+          blocked={!(pid > 0) && text.noProcess}
+          effects={text.endSessionEffects}
+        />
+      </td>
+    {/if}
   {/snippet}
 </Table>
 

@@ -9,6 +9,7 @@
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -27,8 +28,8 @@
   const copies = $derived(Object.entries(view?.replicas ?? {}).flatMap(([dc, report]) => report.copies.map((copy) => ({ dc, ...copy }))));
 </script>
 
-{#snippet action(type: string, params: Record<string, string>)}
-  <WorkflowButton {type} params={{ database: unit, ...params }} subject={unit} permission="databases.maintain" />
+{#snippet action(type: string, params: Record<string, string>, subject = unit)}
+  <WorkflowButton {type} params={{ database: unit, ...params }} {subject} permission="databases.maintain" />
 {/snippet}
 
 <Section title={text.title}>
@@ -43,7 +44,7 @@
   {/snippet}
   <ErrorMessage problem={databases.problem} />
   {#if status}
-    {#if status.error}<p><StatusLabel tone="critical">{serverText(status.error)}</StatusLabel></p>{/if}
+    {#if status.error}<p><StatusLabel tone="critical"><Prose text={serverText(status.error)} /></StatusLabel></p>{/if}
     {#each status.series?.gaps ?? [] as gap (gap)}
       <p><StatusLabel tone="critical">{text.gap(gap.first_segment, gap.last_segment)}</StatusLabel></p>
     {/each}
@@ -75,7 +76,7 @@
         <td>{name}</td>
         <td>{dc}</td>
         <td>{recovered_until ? formatTime(recovered_until) : text.unknown}</td>
-        <td>{@render action('delete-copy', { copy: name })}</td>
+        <td>{@render action('delete-copy', { copy: name }, name)}</td>
       {/snippet}
     </Table>
   </Section>

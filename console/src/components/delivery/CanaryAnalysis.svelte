@@ -5,6 +5,7 @@
   import { isFinished } from '../../model/operation';
   import { panelsOf } from '../../model/panels';
   import MetricPanels from '../telemetry/MetricPanels.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -25,7 +26,7 @@
   <Section title={text.steps}>
     <Table label={text.steps} columns={[text.customers, text.canary, text.stable, text.analysis]} items={steps}>
       {#snippet row({ description, canary, stable, is_passed, note })}
-        <td>{serverText(description)}</td>
+        <td><Prose text={serverText(description)} /></td>
         {#each [canary, stable] as sample, index (index)}
           <td>{[text.sample(sample.errors, requests(sample)), ...classes(sample)].join(' · ')}</td>
         {/each}

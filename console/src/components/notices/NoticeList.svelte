@@ -7,8 +7,10 @@
   import { session } from '../../api/session.svelte';
   import { operationTitle, serverText, t } from '../../i18n/index.svelte';
   import { type Notice, noticeKey, rankNotices } from '../../model/notices';
+  import { summarizeChanges } from '../../model/operation';
   import { pathTo, queryString } from '../../model/routes';
   import { withNames } from '../../model/scope';
+  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   let { notices }: { notices: Notice[] } = $props();
@@ -54,9 +56,10 @@
         {const operation = $derived(live.operations.find(({ metadata }) => 'operation' in subject && metadata.name === subject.operation))}
         <li class={tone}>
           <div class="text">
-            <StatusLabel {tone}><a {href}>{withNames(subject.name === 'alert' || 'title' in subject ? serverText(t().notice(subject)) : t().notice(subject))}</a></StatusLabel>
+            <StatusLabel {tone}><a {href}><Prose text={withNames(subject.name === 'alert' || 'title' in subject ? serverText(t().notice(subject)) : t().notice(subject))} /></a></StatusLabel>
             {#if scope && !operation && !('scope' in subject)}<span class="tag">{scope}</span>{/if}
-            <p class="muted">{operation ? operationTitle(operation) : serverText(detail)}</p>
+            <p class="muted"><Prose text={operation ? operationTitle(operation) : serverText(detail)} /></p>
+            {#if operation}<p><code>{summarizeChanges(operation)}</code></p>{/if}
             {#if lossSince !== undefined}<p>{t().lossBound(lossSince)}</p>{/if}
             {#if next?.command}<p><code translate="no">{next.command}</code></p>{/if}
           </div>

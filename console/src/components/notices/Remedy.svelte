@@ -13,6 +13,7 @@
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import OperationControls from '../operations/OperationControls.svelte';
   import EditButton from '../resources/EditButton.svelte';
+  import AlertLinks from '../telemetry/AlertLinks.svelte';
   import AcknowledgeLossButton from './AcknowledgeLossButton.svelte';
 
   interface Props {
@@ -62,8 +63,10 @@
     {:else}
       <span class="muted">{t().home[plural === 'tenants' ? 'askPlatform' : 'askTenant']}</span>
     {/if}
-  {:else if subject.name === 'alert' && runbookNames.has(subject.labels['alertname'] ?? '')}
-    <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
+  {:else if subject.name === 'alert'}
+    {const name = $derived(subject.labels['alertname'] ?? '')}
+    <AlertLinks alert={subject} />
+    {#if runbookNames.has(name)}<a class="button" href={pathTo('alerts', name)}>{t().alerts.runbook}</a>{/if}
   {:else if subject.name === 'drain'}
     <WorkflowButton type="undrain" params={{ dc: subject.dc }} subject={subject.dc} permission="datacenters.drain" />
   {:else if notice.next?.runbook}

@@ -1,8 +1,7 @@
 <!-- Four-eyes approval: shows an operation's summary, changes and potential data loss, and approves or rejects it. -->
 <script lang="ts">
   import type { Operation } from '../../api/generated';
-  import { Mutation } from '../../api/request.svelte';
-  import { controlOperation } from '../../api/resources';
+  import { controlOperation, rejectOperation } from '../../api/resources';
   import { operationTitle, serverText, t } from '../../i18n/index.svelte';
   import { formatBytes, formatTime } from '../../model/format';
   import { requestSummary } from '../../model/operation';
@@ -14,23 +13,22 @@
 
   let { operation, onclose }: { operation: Operation; onclose: () => void } = $props();
 
-  const mutation = new Mutation();
   const { spec, status } = $derived(operation);
   const summary = $derived(requestSummary(operation) ?? '');
   const translated = $derived(serverText(summary));
   let share = $state('');
+  let isRejecting = $state(false);
+  let rejectionReason = $state('');
 
-  const onsubmit = async () => (share = (await controlOperation(operation, 'approve')).password_share ?? '');
-  const reject = () => mutation.run(() => controlOperation(operation, 'reject').then(onclose));
+  const approve = async () => (share = (await controlOperation(operation, 'approve')).password_share ?? '');
 </script>
 
 <FormDialog
   title={operationTitle(operation)}
-  submitLabel={t().approval.approve}
-  effects={t().effects[spec.type]}
+  submitLabel={t().approval[isRejecting ? 'reject' : 'approve']}
+  effects={isRejecting ? [t().approval.endEffect] : t().effects[spec.type]}
   hasResult={!!share}
-  {mutation}
-  {onsubmit}
+  onsubmit={isRejecting ? () => rejectOperation(operation, rejectionReason) : approve}
   {onclose}
 >
   {#each translated.split(/; |；/) as line, index (index)}<p>{line}</p>{/each}
@@ -63,6 +61,11 @@
     />
     <p>{t().approval.lagIsNoBound}</p>
   {/if}
-  {#snippet buttons()}<button type="button" disabled={mutation.busy} onclick={reject}>{t().approval.reject}</button>{/snippet}
+  {#if isRejecting}
+    <label>{t().approval.rejectionReason} <input required maxlength="500" bind:value={rejectionReason} {@attach (input) => input.focus()} /></label>
+  {/if}
+  {#snippet buttons()}
+    {#if !isRejecting}<button type="button" onclick={() => (isRejecting = true)}>{t().approval.reject}…</button>{/if}
+  {/snippet}
   {#snippet result()}<Secret title={t().approval.share(2, spec.params['user'])} texts={[share]} note={t().approval.shareNote} />{/snippet}
 </FormDialog>

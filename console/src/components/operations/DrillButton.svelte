@@ -3,11 +3,13 @@
   import { live } from '../../api/live.svelte';
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
+  import { passingObstacle } from '../../model/drill';
   import { pathTo } from '../../model/routes';
   import { idOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import NumberInput from '../ui/NumberInput.svelte';
 
   let { kind, object }: { kind: 'datacenters' | 'units'; object: string } = $props();
 
@@ -21,6 +23,7 @@
   let seconds = $state(15);
   let rate = $state(20);
 
+  const obstacle = $derived(live.status && passingObstacle(live.status, live.operations));
   const faults = $derived.by(() => {
     if (kind === 'units') return moving ? [text.move(object)] : [text.killPrimary(object), text.failover([object])];
     const units = live.units.filter(({ status }) => status.home === object).map(({ metadata }) => idOf(metadata));
@@ -33,9 +36,9 @@
   }
 </script>
 
-<ActionButton label={t().workflows.drill} permission="operations.create">
+<ActionButton label={t().workflows.drill} permission="operations.create" blocked={!!obstacle && t().outage.obstacles[obstacle]}>
   {#snippet dialog(onclose)}
-    <FormDialog title={t().workflows.drill} effects={[text.load, ...faults, text.verify]} {onsubmit} {onclose}>
+    <FormDialog title={t().workflows.drill} subject={object} effects={[text.load, ...faults, text.verify]} {onsubmit} {onclose}>
       {#if kind === 'units'}
         <fieldset>
           <legend>{text.scenario}</legend>
@@ -43,9 +46,9 @@
           <label><input type="radio" name="scenario" value={true} bind:group={moving} /> {text.moves(MOVES)}</label>
         </fieldset>
       {:else}
-        <label>{text.outage} <input type="number" min="1" max="3600" required bind:value={seconds} /></label>
+        <label>{text.outage} <NumberInput min={1} max={3600} required bind:value={seconds} /></label>
       {/if}
-      <label>{text.rate} <input type="number" min="1" max="5000" required bind:value={rate} /></label>
+      <label>{text.rate} <NumberInput min={1} max={5000} required bind:value={rate} /></label>
     </FormDialog>
   {/snippet}
 </ActionButton>

@@ -6,12 +6,13 @@
   import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
   import { operationTitle, serverText, t } from '../../i18n/index.svelte';
-  import { countsPayments, drillResult, drillStages } from '../../model/drill';
+  import { countsPayments, drillResult, drillStages, passingObstacle } from '../../model/drill';
   import { type SignatureCheck, checkSignature, readReport } from '../../model/evidence';
   import { displayState, elapsedMs, isFinished, stateTone } from '../../model/operation';
   import { pathTo } from '../../model/routes';
   import { withNames } from '../../model/scope';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import OperationControls from './OperationControls.svelte';
 
@@ -77,6 +78,7 @@
       {@render figure(countText.acknowledged, result.acknowledged)}
       {@render figure(countText.lost, result.lost, result.lost !== 0)}
       {@render figure(text.held, result.held)}
+      {@render figure(text.failed, result.failed, !!result.failed)}
       {@render figure(text.longestGap, result.outage && formatPause(result.outage.ms), result.outage?.exceededLimitMs != null)}
     </div>
   {:else}
@@ -95,10 +97,12 @@
       {#if primaries.length > 0}{withNames(text.promoted(primaries))}{/if}
       {countText.clean}
       {#if result.outage?.exceededLimitMs != null}<StatusLabel tone="warning">{text.overLimit(result.outage.exceededLimitMs)}</StatusLabel>{/if}
+    {:else if phase === 'running' && current?.name === 'load' && live.status && passingObstacle(live.status, [])}
+      {text.awaitsHealth}
     {:else if phase === 'running' && current}
       {text.captions[current.name](dc)}
     {:else}
-      {withNames(serverText(operation.status.events.at(-1)?.reason))}
+      <Prose text={withNames(serverText(operation.status.events.at(-1)?.reason))} />
     {/if}
   </p>
   {#if evidence.problem}<ErrorMessage problem={evidence.problem} />{/if}

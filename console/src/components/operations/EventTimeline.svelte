@@ -5,6 +5,7 @@
   import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatOffset } from '../../model/format';
   import { displayState, eventLabel, isFinished, targetUnit } from '../../model/operation';
+  import Prose from '../ui/Prose.svelte';
 
   let { operation }: { operation: Operation } = $props();
 
@@ -18,14 +19,14 @@
     <li class={{ failed: operation.status.state === 'failed' && n === events.length - 1 }}>
       <span class="elapsed">{formatOffset(Date.parse(event.at) - start)} s</span>
       <strong>{eventLabel(t().events, event.name)}</strong>
-      <span class="muted" style:white-space="pre-wrap">{serverText(event.reason)}</span>
+      <span class="muted" style:white-space="pre-wrap"><Prose text={serverText(event.reason)} /></span>
     </li>
   {/each}
   {#if !isFinished(operation)}
     <li class="current">
       <span class="elapsed">…</span>
       <strong>{t().states[displayState(operation)]}</strong>
-      <span class="muted">{serverText(waiting) || translate(t().steps, operation.status.step?.name ?? '')}</span>
+      <span class="muted"><Prose text={serverText(waiting) || translate(t().steps, operation.status.step?.name ?? '')} /></span>
     </li>
   {/if}
 </ol>

@@ -7,6 +7,7 @@
   import { eventLabel, stateTone } from '../../model/operation';
   import { withNames } from '../../model/scope';
   import Properties from '../ui/Properties.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -16,10 +17,16 @@
   const report = $derived(readReport(envelope));
   const longestMs = $derived(Math.max(1, ...report.units.flatMap((unit) => Object.values(unit.recovery_ms))));
   const text = $derived(t().evidence);
+
+  /** A drill's report lists the rules of the operations within the drill as `OPERATION: RULE`. */
+  function titleOfRule(name: string): string {
+    const [first = '', rule] = name.split(': ');
+    return rule ? `${translate(t().rules, rule)} (${withNames(first)})` : translate(t().rules, first);
+  }
 </script>
 
 {#if standalone}
-  <h1>{serverText(report.subject)}</h1>
+  <h1><Prose text={serverText(report.subject)} /></h1>
   <Properties
     items={[
       [t().fields.requested_by, report.requested_by],
@@ -32,7 +39,7 @@
     <a href="data:application/json,{encodeURIComponent(JSON.stringify(envelope))}" download="{report.id}.json">{text.download}</a>
   {/snippet}
   <StatusLabel tone={stateTone(report.outcome)}>{t().states[report.outcome]}</StatusLabel>
-  <span class="muted">{serverText(report.conclusion)}</span>
+  <span class="muted"><Prose text={serverText(report.conclusion)} /></span>
 
   {#each report.units as { unit, from, to, recovery_ms, requests, timeline }, index (index)}
     <h3>{withNames(unit)}{from && to ? ` · ${from} → ${to}` : ''}</h3>
@@ -51,7 +58,7 @@
         <td class="number">{formatOffset(after_ms)}</td>
         <td class="nowrap">{t().layers[layer]}</td>
         <td class="nowrap">{eventLabel(t().events, name)}</td>
-        <td class="muted">{serverText(detail)}</td>
+        <td class="muted"><Prose text={serverText(detail)} /></td>
       {/snippet}
     </Table>
   {/each}
@@ -65,7 +72,7 @@
     <h3>{text.measurements}</h3>
     <dl>
       {#each report.measurements as { name, value, unit, limit }, index (index)}
-        <dt>{serverText(name)}</dt>
+        <dt><Prose text={serverText(name)} /></dt>
         <dd class={{ exceeded: limit != null && value > limit }}>
           {formatNumber(value)}
           {unit}
@@ -78,17 +85,17 @@
     <h3>{text.rules}</h3>
     <dl>
       {#each report.rules as { name, holds, unknown, detail }, index (index)}
-        {const title = $derived(translate(t().rules, name))}
+        {const title = $derived(titleOfRule(name))}
         <dt>
           {#if holds == null}{title}{:else}<StatusLabel tone={holds ? 'ok' : 'critical'}>{title}</StatusLabel>{/if}
         </dt>
         <dd class="muted">
-          {#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span>{serverText(detail)}</span>
+          {#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span><Prose text={serverText(detail)} /></span>
         </dd>
       {/each}
     </dl>
   {/if}
-  {#each report.remarks ?? [] as remark, index (index)}<p class="muted">{serverText(remark)}</p>{/each}
+  {#each report.remarks ?? [] as remark, index (index)}<p class="muted"><Prose text={serverText(remark)} /></p>{/each}
   <p class="more muted small">
     {text.signed(formatTime(report.ended_at))} <code>{envelope.signatures.map(({ keyid }) => keyid).join(' ')}</code><br />
     {text.verify} <code>dujiang evidence verify {report.id}.json</code>

@@ -8,6 +8,7 @@
   import { serverText, t } from '../../i18n/index.svelte';
   import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
+  import Prose from '../ui/Prose.svelte';
 
   let { view, preferred, onclose }: { view: UnitView; preferred: string | undefined; onclose: () => void } = $props();
 
@@ -31,7 +32,7 @@
 <FormDialog
   title="{t().workflows.move} {unit}"
   effects={t().effects['move']}
-  disabled={!to}
+  blocked={!to && t().forms.chooseDestination}
   onsubmit={() => starter.start('move', { unit, to })}
   {mutation}
   {onclose}
@@ -42,7 +43,7 @@
       <label class={{ muted: failure }}>
         <input type="radio" name="to" value={dc} disabled={!!failure} bind:group={to} />
         <strong>{dc}</strong>
-        {serverText(failure) || t().instances.states.ready}
+        <span><Prose text={serverText(failure) || t().instances.states.ready} /></span>
       </label>
     {/each}
   </fieldset>

@@ -16,7 +16,7 @@
 </script>
 
 <div>
-  <Table label={t().nav.operations} {columns} items={operationHistory(operations, reports)} key={({ id }) => id}>
+  <Table label={t().nav.operations} {columns} items={live.hasResources || reports.length > 0 ? operationHistory(operations, reports) : undefined} key={({ id }) => id}>
     {#snippet row({ id, operation, evidence, startedAt })}
       {const state = $derived(operation ? displayState(operation) : evidence!.outcome)}
       <td><a href={pathTo('operations', id)}>{operation ? operationTitle(operation) : serverText(evidence?.subject)}</a></td>

@@ -64,7 +64,7 @@
       <FormDialog
         title={wording.button}
         submitLabel={text.confirm(name)}
-        disabled={!!obstacle}
+        blocked={!!obstacle && text.obstacles[obstacle]}
         effects={[t().drill.load, t().drill.kill(name, OUTAGE_SECONDS), ...failover, t().drill.verify]}
         onsubmit={() => start(name)}
         {onclose}
@@ -79,7 +79,6 @@
             </label>
           {/each}
         </fieldset>
-        {#if obstacle}<p class="muted">{text.obstacles[obstacle]}</p>{/if}
       </FormDialog>
     {/if}
   {/snippet}

@@ -9,6 +9,7 @@
   import { standbysOf } from '../../model/unit';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   let { view, onclose }: { view: UnitView; onclose: () => void } = $props();
@@ -43,10 +44,10 @@
       {#if test?.outcome === 'promoted'}
         <p><StatusLabel tone="ok">{text.promoted(test.promoted_ms)}</StatusLabel></p>
       {:else if test}
-        <p><StatusLabel tone={stateTone(test.outcome)}>{text[test.outcome]}</StatusLabel> <span>{serverText(test.reason)}</span></p>
+        <p><StatusLabel tone={stateTone(test.outcome)}>{text[test.outcome]}</StatusLabel> <span><Prose text={serverText(test.reason)} /></span></p>
       {/if}
       {#each certificates.filter(({ error }) => error) as { process, error } (process)}
-        <p><StatusLabel tone="critical">{text.certificateInvalid(process)}</StatusLabel> <span>{serverText(error)}</span></p>
+        <p><StatusLabel tone="critical">{text.certificateInvalid(process)}</StatusLabel> <span><Prose text={serverText(error)} /></span></p>
       {:else}
         <p><StatusLabel tone="ok">{text.certificatesValid}</StatusLabel></p>
       {/each}

@@ -6,6 +6,7 @@
   import { rebuildProgress } from '../../model/database';
   import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
+  import Prose from '../ui/Prose.svelte';
 
   let { view, dc, onclose }: { view: UnitView; dc: string; onclose: () => void } = $props();
 
@@ -27,6 +28,6 @@
   {#snippet result()}
     {const progress = $derived(rebuildProgress(view, request!))}
     <p>{t().rebuild[progress]}</p>
-    {#if progress === 'failed'}<p>{serverText(view.replicas[dc]?.report?.health?.last_request?.error)}</p>{/if}
+    {#if progress === 'failed'}<p><Prose text={serverText(view.replicas[dc]?.report?.health?.last_request?.error)} /></p>{/if}
   {/snippet}
 </FormDialog>

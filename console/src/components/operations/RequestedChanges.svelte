@@ -1,9 +1,8 @@
 <!-- Every field that a request for approval changes, with its complete old and new value. -->
 <script lang="ts">
   import type { Operation } from '../../api/generated';
-  import { fieldLabel, t } from '../../i18n/index.svelte';
-  import { formatChangedValue } from '../../model/operation';
-  import Table from '../ui/Table.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import ChangeTable from '../ui/ChangeTable.svelte';
 
   let { operation }: { operation: Operation } = $props();
 
@@ -14,23 +13,6 @@
 {#if changes.length > 0}
   <div>
     <h3>{text.title}</h3>
-    <Table label={text.title} columns={[text.field, text.old, text.new]} items={changes}>
-      {#snippet row([path, change])}
-        <td>{fieldLabel(path)} <code class="muted">{path}</code></td>
-        <td><code>{formatChangedValue(change.old)}</code></td>
-        <td><code>{formatChangedValue(change.new)}</code></td>
-      {/snippet}
-    </Table>
+    <ChangeTable label={text.title} {changes} />
   </div>
 {/if}
-
-<style>
-  td {
-    vertical-align: top;
-  }
-
-  code {
-    white-space: pre-wrap;
-    overflow-wrap: anywhere;
-  }
-</style>

@@ -1,10 +1,13 @@
 <!-- Starts any workflow from a form generated from its parameter schema. -->
 <script lang="ts">
   import { discovery } from '../../api/discovery.svelte';
-  import type { WorkflowInfo } from '../../api/generated';
-  import { Mutation } from '../../api/request.svelte';
+  import type { Pipeline, WorkflowInfo } from '../../api/generated';
+  import { apiPath, get } from '../../api/http';
+  import { Mutation, Query } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
   import { serverText, t, translate } from '../../i18n/index.svelte';
+  import { pipelineOf } from '../../model/application';
+  import { PARAMETER_RULES } from '../../model/forms';
   import { pathTo } from '../../model/routes';
   import { type JsonSchema, initialValue, targetOf, targetParameter } from '../../model/schema';
   import { navigate } from '../../router.svelte';
@@ -24,6 +27,17 @@
   let root = $state.raw<JsonSchema>({});
   let params = $state.raw<unknown>();
 
+  // The stages to choose from are those of the chosen pipeline, or of the chosen release's pipeline.
+  const pipeline = new Query<Pipeline>();
+  const chosen = $derived((params ?? {}) as { pipeline?: string; release?: string });
+  const pipelineId = $derived(chosen.pipeline ?? pipelineOf(chosen.release ?? '', '').id);
+  const rules = $derived({ ...PARAMETER_RULES, 'params.stage': { options: pipeline.value?.spec.stages.map(({ name }) => name) ?? [] } });
+
+  $effect(() => {
+    if (pipelineId) void pipeline.load(() => get(apiPath('pipelines', pipelineId)));
+    return () => pipeline.reset();
+  });
+
   /** The name of the kind that a workflow acts on. */
   function groupOf({ schema }: WorkflowInfo): string {
     const target = discovery.find(targetOf(schema as JsonSchema)?.kind ?? '');
@@ -41,7 +55,7 @@
 <FormDialog
   title={t().operations.start}
   effects={t().effects[type] ?? (root.description ? [serverText(root.description)] : [])}
-  disabled={!type}
+  blocked={!type && t().forms.chooseOperation}
   onvalidate={() => starter.validate(type, params)}
   onsubmit={async () => navigate(pathTo('operations', (await starter.start(type, params)).metadata.name))}
   {mutation}
@@ -64,6 +78,7 @@
     {#if type}<SchemaField
         schema={root}
         {root}
+        {rules}
         path="params"
         problem={mutation.problem}
         value={params}

@@ -8,6 +8,7 @@
   import { formatTime } from '../../model/format';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Properties from '../ui/Properties.svelte';
+  import Prose from '../ui/Prose.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
@@ -46,7 +47,7 @@
         <li>
           <div>
             <strong>{translate(text.conditions, type)}</strong>
-            <p class="muted">{serverText(reason)}</p>
+            <p class="muted"><Prose text={serverText(reason)} /></p>
           </div>
           <StatusLabel tone={TONES[status]}>{text.statuses[status]}</StatusLabel>
         </li>

@@ -5,6 +5,7 @@
   import { pathTo } from '../../model/routes';
   import { idOf, labelOf } from '../../model/scope';
   import { replicaState, replicationMode, standInHost } from '../../model/unit';
+  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
 
@@ -28,7 +29,7 @@
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
       {#if standIn}<p class="small muted">{t().databases.standIn(standIn)}</p>{/if}
-      {#if problem}<p class="small muted">{serverText(problem)}</p>{/if}
+      {#if problem}<p class="small muted"><Prose text={serverText(problem)} /></p>{/if}
     </td>
     <td class="nowrap">{isPrimary ? '–' : t().databases.modes[replicationMode(view, dc)]}</td>
     <td class="number">{formatMetric(lag?.bytes, 'bytes')}</td>

@@ -37,7 +37,7 @@
   }
 </script>
 
-<FormDialog title="{t().resources.delete} {name}" disabled={confirmation !== name} {mutation} {onsubmit} {onclose}>
+<FormDialog title="{t().resources.delete} {name}" blocked={confirmation.trim() !== name && t().forms.nameDiffers} {mutation} {onsubmit} {onclose}>
   {#if kind.holds_data}<p><StatusLabel tone="critical">{t().cloud.holdsData}</StatusLabel></p>{/if}
   {#if dependents && hasParts}
     <p>{t().resources.deletedParts(dependents.retention_hours)}</p>

@@ -4,7 +4,7 @@
   import type { KindInfo } from '../../api/generated';
   import { apiPath, get } from '../../api/http';
   import { Mutation } from '../../api/request.svelte';
-  import { putResource, updateResource } from '../../api/resources';
+  import { putResource, updateResource, validateResource } from '../../api/resources';
   import { scopes } from '../../api/scopes.svelte';
   import { t, translate } from '../../i18n/index.svelte';
   import { UNFOLDED_FORMS, describeChanges, fieldRules, isEditable } from '../../model/forms';
@@ -78,10 +78,8 @@
     return `${translate(t().fields, field)} ${keys.join('.')}`.trim();
   }
 
-  const save = (dryRun: boolean) => (original ? updateResource(plural, draft, original, dryRun) : putResource(plural, draft, undefined, dryRun));
-
   async function onsubmit() {
-    const saved = await save(false);
+    const saved = await (original ? updateResource(plural, draft, original) : putResource(plural, draft, undefined));
     if (saved.kind === 'Operation') navigate(resultPath(plural, saved));
     else onsaved?.(saved);
   }
@@ -96,9 +94,9 @@
   {mutation}
   {onclose}
   submitLabel={t().save}
-  disabled={!root || changes?.length === 0}
+  blocked={root ? changes?.length === 0 && t().forms.nothingChanged : t().loading}
   effects={changes?.map(({ path, before, after }) => `${labelOf(path)}: ${before} → ${after}`)}
-  onvalidate={() => save(true)}
+  onvalidate={() => validateResource(plural, draft, original)}
   {onsubmit}
 >
   {#if root}

@@ -1,10 +1,12 @@
 <!-- Edits a map as rows of a key and a value. A duplicate key prevents the form's submission. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { t, translate } from '../../i18n/index.svelte';
 
   interface Props {
     value: Record<string, unknown>;
+    /** The possible keys, if the schema limits them. */
+    keys: string[] | undefined;
     /** Hides the values. A stored one is ciphertext that is bound to its key, and is sent back unless it is replaced. */
     masked: boolean;
     /** The value of a new row. */
@@ -20,7 +22,7 @@
     stored?: unknown;
   }
 
-  let { value, masked, blank, field, onchange }: Props = $props();
+  let { value, keys, masked, blank, field, onchange }: Props = $props();
 
   const TEXT = { autocapitalize: 'none', autocomplete: 'off', spellcheck: false } as const;
 
@@ -46,15 +48,23 @@
 {#each rows as row, index (row)}
   {const isDuplicate = $derived(rows.findIndex(({ key }) => key === row.key) < index)}
   <div class="row">
-    <input
-      {...TEXT}
-      required
-      readonly={!!row.stored}
-      aria-label={t().forms.key(index + 1)}
-      placeholder={t().fields.key}
-      bind:value={() => row.key, (key) => update(row, { key })}
-      {@attach (input) => input.setCustomValidity(isDuplicate ? t().forms.duplicateKey : '')}
-    />
+    {#if keys}
+      <select required aria-label={t().forms.key(index + 1)} bind:value={() => row.key, (key) => update(row, { key })}>
+        {#each keys.filter((key) => key === row.key || !rows.some((other) => other.key === key)) as key (key)}
+          <option value={key}>{translate(t().values, key)}</option>
+        {/each}
+      </select>
+    {:else}
+      <input
+        {...TEXT}
+        required
+        readonly={!!row.stored}
+        aria-label={t().forms.key(index + 1)}
+        placeholder={t().fields.key}
+        bind:value={() => row.key, (key) => update(row, { key })}
+        {@attach (input) => input.setCustomValidity(isDuplicate ? t().forms.duplicateKey : '')}
+      />
+    {/if}
     {#if field}
       {@render field(row.key, row.value, (next) => update(row, { value: next }))}
     {:else}

@@ -1,15 +1,21 @@
 <!-- Renders a form control for a JSON Schema, recursively. Only unions are edited as YAML. -->
 <script lang="ts">
+  import { untrack } from 'svelte';
   import { discovery } from '../../api/discovery.svelte';
   import type { ErrorDetails } from '../../api/http';
+  import { live } from '../../api/live.svelte';
   import { Query } from '../../api/request.svelte';
   import { listAcrossKinds } from '../../api/resources';
   import { serverText, t, translate } from '../../i18n/index.svelte';
-  import type { FieldRules } from '../../model/forms';
-  import { formatDateInput } from '../../model/format';
+  import { type FieldRules, timeLimits } from '../../model/forms';
   import { type Resource, isObject } from '../../model/resource';
   import { type JsonSchema, initialValue, resolveSchema, schemaFields } from '../../model/schema';
   import { idOf, innerScope, isWithin, labelOf, pathOf } from '../../model/scope';
+  import { readDecimal } from '../../model/typed';
+  import NumberInput from '../ui/NumberInput.svelte';
+  import ParsedInput from '../ui/ParsedInput.svelte';
+  import Prose from '../ui/Prose.svelte';
+  import TimeInput from '../ui/TimeInput.svelte';
   import MapInput from './MapInput.svelte';
   import YamlInput from './YamlInput.svelte';
   import SchemaField from './SchemaField.svelte';
@@ -40,6 +46,7 @@
   const element = $derived(schema.items ? resolveSchema(schema.items, root) : schema);
   const items = $derived<unknown[]>(Array.isArray(value) && value.length > 0 ? value : rules[path]?.nonEmpty ? [undefined] : []);
   const fields = $derived(isObject(value) ? value : {});
+  const text = $derived(typeof value === 'string' ? value : undefined);
   const invalid = $derived(problem?.errors?.some(({ field }) => field === path) ?? false);
   const attributes = $derived({ id, required, 'aria-invalid': invalid, 'aria-describedby': `${id}-hint` });
 
@@ -47,13 +54,14 @@
   const referenced = new Query<Map<string, string>>();
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === element.references)?.plural);
   const rule = $derived(rules[path.replace(/\[\d+\]$/, '')] ?? {});
-  const isReference = $derived(!!(plural ?? rule.picks) && (!plural || discovery.can('resources.read', plural)));
+  const picks = $derived((rule.picks ?? (plural ? [plural] : [])).filter((other) => discovery.can('resources.read', other)).join());
+  const isReference = $derived(picks !== '');
   /** The schema of a map's values. */
   const entry = $derived(isObject(schema.additionalProperties) ? resolveSchema(schema.additionalProperties, root) : undefined);
 
   /** The label of each value. */
   async function fetchChoices() {
-    const resources = await listAcrossKinds(rule.picks ?? [plural!], rule.anyScope ? '' : scope);
+    const resources = await listAcrossKinds(picks.split(','), rule.anyScope ? '' : scope);
     // Selecting a scope also lists the environments beside it.
     const isReachable = (resource: Resource) => rule.anyScope || resource.kind !== 'Environment' || isWithin(innerScope(resource), scope);
     const entries = resources
@@ -69,16 +77,17 @@
   $effect(() => {
     if (isReference) void referenced.load(fetchChoices);
   });
-  const choices = $derived(element.enum ?? (isReference && !referenced.problem ? [...(referenced.value?.keys() ?? [])] : null));
+  const existing = $derived([...(referenced.value?.keys() ?? [])]);
+  const choices = $derived(element.enum ?? rule.options ?? (isReference && !rule.open && !referenced.problem ? existing : null));
+  // An input would drop the line breaks. The control does not change while the user types.
+  const isMultiline = untrack(() => rule.multiline ?? (typeof value === 'string' && value.includes('\n')));
   const options = $derived([...new Set([...(choices ?? []), ...[value ?? []].flat().map(String)])]);
   const optionLabel = (option: string) => (element.enum ? translate(t().values, option) : (referenced.value?.get(option) ?? option));
   const toggle = (option: string) => onchange(items.includes(option) ? items.filter((item) => item !== option) : [...items, option]);
 </script>
 
 {#snippet hint()}
-  <p id="{id}-hint" class="hint small muted">
-    {#each serverText(schema.description).split('`') as part, index (index)}{#if index % 2}<code>{part}</code>{:else}{part}{/if}{/each}
-  </p>
+  <p id="{id}-hint" class="hint small muted"><Prose text={serverText(schema.description)} /></p>
 {/snippet}
 
 {#snippet entryField(key: string, value: unknown, onchange: (value: unknown) => void)}
@@ -101,8 +110,8 @@
       {@render hint()}
     {/if}
     {#if entry?.type}
-      {const isText = $derived(entry.type === 'string')}
-      <MapInput value={fields} masked={!!rule.masked} blank={isText ? '' : initialValue(entry, root)} field={isText ? undefined : entryField} {onchange} />
+      {const isText = $derived(entry.type === 'string' && !entry.format)}
+      <MapInput value={fields} keys={schema.propertyNames?.enum} masked={!!rule.masked} blank={isText ? '' : initialValue(entry, root)} field={isText ? undefined : entryField} {onchange} />
     {:else if schema.items && choices}
       <div class="toolbar">
         {#each options as option (option)}
@@ -125,7 +134,7 @@
               value={item}
               onchange={replace}
             />
-            <button type="button" disabled={rule.nonEmpty && items.length === 1} onclick={() => replace()}>{t().resources.remove}</button>
+            {#if !rule.nonEmpty || items.length > 1}<button type="button" onclick={() => replace()}>{t().resources.remove}</button>{/if}
           </div>
         {/each}
         <p><button type="button" onclick={() => onchange([...items, initialValue(element, root)])}>{t().resources.add}</button></p>
@@ -161,17 +170,17 @@
       {const isUndecided = $derived(Array.isArray(unresolved.type) && (value ?? schema.default) == null)}
       <input {...attributes} type="checkbox" required={false} indeterminate={isUndecided} bind:checked={() => !!(value ?? schema.default), onchange} />
     {:else if schema.type === 'integer' || schema.type === 'number'}
-      {const limits = $derived({ min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum, step: schema.type === 'number' ? 'any' : 1 })}
-      <input {...attributes} {...limits} type="number" bind:value={() => value, (next) => onchange(next ?? undefined)} />
+      {const limits = $derived({ min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum })}
+      <NumberInput {...attributes} {...limits} allowsFraction={schema.type === 'number'} bind:value={() => value as number | undefined, onchange} />
+    {:else if schema.format === 'decimal'}
+      <ParsedInput {...attributes} read={readDecimal} format={String} objection={(amount) => !amount && t().inputs.amount} bind:value={() => text, onchange} />
     {:else if schema.format === 'date-time'}
-      <input
-        {...attributes}
-        type="datetime-local"
-        value={typeof value === 'string' ? formatDateInput(Date.parse(value)) : ''}
-        onchange={({ currentTarget }) => onchange(currentTarget.value ? new Date(currentTarget.value).toISOString() : undefined)}
-      />
+      <TimeInput {...attributes} {...timeLimits(rule, live.now)} bind:value={() => text, onchange} />
+    {:else if schema.type === 'string' && isMultiline}
+      <textarea {...attributes} rows="8" spellcheck="false" bind:value={() => text, (next) => onchange(next || undefined)}></textarea>
     {:else if schema.type === 'string'}
-      <input {...attributes} autocapitalize="none" spellcheck="false" bind:value={() => value, (next) => onchange(next || undefined)} />
+      <input {...attributes} list={rule.open && `${id}-list`} autocapitalize="none" spellcheck="false" bind:value={() => text, (next) => onchange(next || undefined)} />
+      {#if rule.open}<datalist id="{id}-list">{#each existing as option (option)}<option value={option}></option>{/each}</datalist>{/if}
     {:else}
       <YamlInput {attributes} {value} {onchange} />
     {/if}
@@ -188,6 +197,11 @@
   .invalid > :is(label, legend) {
     color: var(--critical);
   }
+  textarea {
+    display: block;
+    font: var(--small) / var(--line) var(--mono);
+  }
+
   .hint {
     margin-top: 2px;
   }

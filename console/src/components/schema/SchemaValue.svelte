@@ -1,12 +1,14 @@
 <!-- Displays a JSON value recursively. Its schema provides the field order, descriptions and links to other resources. -->
 <script lang="ts">
   import { discovery } from '../../api/discovery.svelte';
-  import { serverText, t, translate } from '../../i18n/index.svelte';
+  import type { StandardText } from '../../api/generated';
+  import { localize, serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import { formatValue, isObject } from '../../model/resource';
   import { pathTo } from '../../model/routes';
   import { type JsonSchema, resolveSchema, selectVariant } from '../../model/schema';
   import { withNames } from '../../model/scope';
+  import Prose from '../ui/Prose.svelte';
   import SchemaValue from './SchemaValue.svelte';
 
   interface Props {
@@ -33,6 +35,8 @@
   <ul class={value.some(isObject) ? 'objects' : 'toolbar'}>
     {#each value as item, index (index)}<li><SchemaValue value={item} schema={schema.items} {root} {path} /></li>{/each}
   </ul>
+{:else if isObject(value) && Object.keys(value).sort().join() === 'en,zh'}
+  <Prose text={localize(value as StandardText)} />
 {:else if isObject(value)}
   <dl>
     {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
@@ -48,7 +52,9 @@
 {:else if schema.enum || schema.type === 'boolean' || path === 'status.conditions.type'}
   {translate(t().values, String(value))}
 {:else if EXPLANATION.test(path)}
-  {serverText(String(value))}
+  <Prose text={serverText(String(value))} />
+{:else if String(value).includes('\n')}
+  <pre translate="no">{value}</pre>
 {:else}
   <span translate="no">{value}</span>
 {/if}
@@ -60,6 +66,10 @@
     gap: 6px var(--s3);
     overflow-wrap: anywhere;
   }
+  pre {
+    margin: 0;
+  }
+
   .objects > li + li {
     margin-top: var(--s2);
     padding-top: var(--s2);

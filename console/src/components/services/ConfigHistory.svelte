@@ -31,7 +31,7 @@
   ];
 
   async function rollBack(values: Values, documents: Values) {
-    const saved = await putResource('configs', { ...toDraft(config), spec: { values, documents } }, config, false);
+    const saved = await putResource('configs', { ...toDraft(config), spec: { values, documents } }, config);
     if (saved.kind === 'Operation') navigate(resultPath('configs', saved));
     else await onsaved();
   }

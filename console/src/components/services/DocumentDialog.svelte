@@ -40,17 +40,16 @@
     if (removes) delete documents[target];
 
     const draft = { ...(original ? toDraft(original) : { metadata }), spec: { values: original?.spec.values ?? {}, documents } };
-    const saved = await putResource('configs', draft, original, false);
+    const saved = await putResource('configs', draft, original);
     if (saved.kind === 'Operation') navigate(resultPath('configs', saved));
     else await onsaved();
   }
 </script>
 
-<FormDialog title={key ?? text.addDocument} submitLabel={action} disabled={isTaken} effects={removes ? [text.removalEffect] : []} {onsubmit} {onclose}>
+<FormDialog title={key ?? text.addDocument} submitLabel={action} blocked={isTaken && text.documentExists} effects={removes ? [text.removalEffect] : []} {onsubmit} {onclose}>
   {#if !key}
     <label>{text.group} <input required autocapitalize="none" bind:value={group} /></label>
     <label>{text.dataId} <input required autocapitalize="none" placeholder="orders.yaml" bind:value={dataId} /></label>
-    {#if isTaken}<p role="alert">{text.documentExists}</p>{/if}
   {/if}
   {#if !removes}
     <label>{text.content} <textarea rows="16" spellcheck="false" translate="no" bind:value={content}></textarea></label>

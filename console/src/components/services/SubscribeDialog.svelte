@@ -10,6 +10,7 @@
   import { navigate } from '../../router.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import NumberInput from '../ui/NumberInput.svelte';
 
   let { api, onclose }: { api: Resource['metadata']; onclose: () => void } = $props();
 
@@ -34,6 +35,6 @@
       {#each applications.value ?? [] as { metadata } (idOf(metadata))}<option value={idOf(metadata)}>{labelOf(metadata)}</option>{/each}
     </select>
   </label>
-  <label>{t().apis.rateLimit} <input required type="number" min="1" max="1000000" bind:value={form.requests_per_second} /></label>
+  <label>{t().apis.rateLimit} <NumberInput required min={1} max={1000000} bind:value={form.requests_per_second} /></label>
   <p class="muted">{t().apis.external} <code>dujiang api subscribe {labelOf(api)} --external NAME</code></p>
 </FormDialog>

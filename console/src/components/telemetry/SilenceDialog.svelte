@@ -4,6 +4,7 @@
   import { t } from '../../i18n/index.svelte';
   import type { Labels } from '../../model/prometheus';
   import { formatValue } from '../../model/resource';
+  import { withNames } from '../../model/scope';
   import DurationSelect from '../ui/DurationSelect.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
 
@@ -14,7 +15,7 @@
 </script>
 
 <FormDialog title={t().silences.create} onsubmit={() => alerts.silence(labels, hours * 3_600_000, comment)} {onclose}>
-  <p>{t().silences.matchers} <code>{formatValue(labels)}</code></p>
+  <p>{t().silences.matchers} <code>{withNames(formatValue(labels))}</code></p>
   <DurationSelect label={t().fields.duration} bind:hours />
   <label>{t().fields.reason} <input required maxlength="200" bind:value={comment} /></label>
   <p class="muted">{t().silences.effect}</p>

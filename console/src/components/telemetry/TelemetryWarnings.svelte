@@ -2,6 +2,7 @@
 <script lang="ts">
   import { alerts } from '../../api/alerts.svelte';
   import { serverText } from '../../i18n/index.svelte';
+  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   interface Props {
@@ -18,5 +19,5 @@
 </script>
 
 {#each new Set(shown) as warning (warning)}
-  <p class="subtitle" role="status"><StatusLabel tone="warning">{serverText(warning)}</StatusLabel></p>
+  <p class="subtitle" role="status"><StatusLabel tone="warning"><Prose text={serverText(warning)} /></StatusLabel></p>
 {/each}

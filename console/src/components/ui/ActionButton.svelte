@@ -19,6 +19,7 @@
   let open = $state(false);
   let { label, permission, blocked, primary = false, dialog, onclick = () => (open = true) }: Props = $props();
 
+  const id = $props.id();
   const scope = getActionScope();
   const permitted = $derived(typeof permission === 'string' ? isPermitted(permission, scope()) : permission);
   // Most of what a tenant's user cannot do is the staff's work, and not a role that they could ask for.
@@ -27,19 +28,28 @@
 </script>
 
 {#if !isHidden}
-  <button type="button" class={{ primary }} disabled={!!reason} title={reason} {onclick}>{label}{dialog ? '…' : ''}</button>
-  {#if reason}<span class="reason small muted">{reason}</span>{/if}
+  <!-- A button with `disabled` takes no focus, so only a mouse could reveal its reason. -->
+  <button type="button" class={{ primary }} aria-disabled={!!reason} aria-describedby={reason && id} title={reason} onclick={() => reason || onclick()}>
+    {label}{dialog ? '…' : ''}
+  </button>
+  {#if reason}<span {id} class="reason small muted">{reason}</span>{/if}
 {/if}
 {#if open}{@render dialog?.(() => (open = false))}{/if}
 
 <style>
-  /* A toolbar shows a reason only if all its buttons are disabled; otherwise the tooltips suffice. */
+  /* A toolbar shows a reason only if all its buttons are disabled; otherwise the tooltip, a tap or the focus reveals the reason. */
   :global(td) > .reason,
   :global(.reason) ~ .reason,
-  :global(.page-header .toolbar:has(> button:enabled)) > .reason {
+  :global(.page-header .toolbar:has(> button:enabled:not([aria-disabled='true']))) > .reason {
     display: none;
   }
   .reason {
     order: -1;
+  }
+
+  button:focus + .reason {
+    display: inline !important;
+    order: 0;
+    white-space: normal;
   }
 </style>

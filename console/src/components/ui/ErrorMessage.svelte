@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { ErrorDetails } from '../../api/http';
   import { fieldLabel, serverText, t } from '../../i18n/index.svelte';
+  import Prose from './Prose.svelte';
 
   let { problem }: { problem: ErrorDetails | null } = $props();
 </script>
@@ -11,9 +12,9 @@
     <p class="error">
       <strong>{t().problems[problem.code] ?? serverText(problem.title)}</strong>
       {#each problem.errors ?? [] as { field, message }, index (index)}
-        <span>{fieldLabel(field)} <code>{field}</code> {serverText(message)}</span>
+        <span>{fieldLabel(field)} <code>{field}</code> <Prose text={serverText(message)} /></span>
       {:else}
-        <span>{serverText(problem.detail)}</span>
+        <span><Prose text={serverText(problem.detail)} /></span>
       {/each}
     </p>
   {/if}

@@ -2,23 +2,28 @@
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import { Mutation } from '../../api/request.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { withNames } from '../../model/scope';
   import Dialog from './Dialog.svelte';
   import ErrorMessage from './ErrorMessage.svelte';
+  import Prose from './Prose.svelte';
   import StatusLabel from './StatusLabel.svelte';
 
   interface Props {
     title: string;
+    /** The object of the action, which follows the title. */
+    subject?: string;
     submitLabel?: string;
-    disabled?: boolean;
+    cancelLabel?: string | undefined;
+    /** Why the form cannot be submitted yet. */
+    blocked?: string | false;
     /** The consequences of submitting. */
     effects?: string[] | undefined;
     /** Lets the caller share the request state with additional `buttons`. */
     mutation?: Mutation;
     onsubmit: () => Promise<unknown>;
-    /** Performs a server-side dry run. */
-    onvalidate?: () => Promise<unknown>;
+    /** Performs a server-side dry run, which precedes each submission. Returns the server's warnings. */
+    onvalidate?: (() => Promise<string[]>) | undefined;
     onclose: () => void;
     children?: Snippet;
     buttons?: Snippet;
@@ -29,8 +34,10 @@
 
   let {
     title,
+    subject,
     submitLabel,
-    disabled,
+    cancelLabel,
+    blocked,
     effects,
     mutation = new Mutation(),
     onsubmit,
@@ -43,20 +50,28 @@
   }: Props = $props();
 
   let form = $state<HTMLFormElement>();
-  let valid = $state(false);
-  const invalidate = () => (valid = false);
+  /** `undefined` until the present input has passed a dry run. */
+  let warnings = $state.raw<string[]>();
 
-  async function submit(event: SubmitEvent) {
-    event.preventDefault();
-    if ((await mutation.run(onsubmit)) && !hasResult) onclose();
+  function invalidate({ target }: Event) {
+    if (!(target as Element).closest('footer')) warnings = undefined;
   }
 
   async function validate() {
-    if (onvalidate && form?.reportValidity()) valid = await mutation.run(onvalidate);
+    if (onvalidate && form?.reportValidity()) await mutation.run(async () => (warnings = await onvalidate()));
+  }
+
+  async function submit(event: SubmitEvent) {
+    event.preventDefault();
+    if (onvalidate && !warnings) {
+      await validate();
+      if ((warnings as string[] | undefined)?.length !== 0) return;
+    }
+    if ((await mutation.run(onsubmit)) && !hasResult) onclose();
   }
 </script>
 
-<Dialog title={withNames(title)} {onclose}>
+<Dialog title={withNames(subject ? t().actionOn(title, subject) : title)} {onclose}>
   {#if hasResult}
     <div role="status">{@render result?.()}</div>
     <div class="actions"><button type="button" class="primary" onclick={onclose}>{t().close}</button></div>
@@ -70,19 +85,25 @@
           <div>
             <h3>{t().operations.effects}</h3>
             <ol>
-              {#each effects as effect (effect)}<li>{withNames(effect)}</li>{/each}
+              {#each effects as effect (effect)}<li><Prose text={withNames(effect)} /></li>{/each}
             </ol>
           </div>
         {/if}
         <ErrorMessage problem={mutation.problem} />
-        {#if valid}<p role="status"><StatusLabel tone="ok">{t().resources.valid}</StatusLabel></p>{/if}
+        {#if warnings?.length}
+          <div role="status">
+            <StatusLabel tone="warning">{t().forms.warnings}</StatusLabel>
+            {#each warnings as warning, index (index)}<p><Prose text={serverText(warning)} /></p>{/each}
+          </div>
+        {:else if warnings && !mutation.busy && !mutation.problem}
+          <p role="status"><StatusLabel tone="ok">{t().resources.valid}</StatusLabel></p>
+        {/if}
         <div class="actions">
-          <button type="button" onclick={onclose}>{t().cancel}</button>
+          {#if blocked}<span class="reason small muted">{blocked}</span>{/if}
+          <button type="button" onclick={onclose}>{cancelLabel ?? t().cancel}</button>
           {@render buttons?.()}
-          {#if onvalidate}<button type="button" disabled={mutation.busy || disabled} onclick={validate}>
-              {t().resources.validate}
-            </button>{/if}
-          <button class="primary" disabled={mutation.busy || disabled}>{submitLabel ?? withNames(title)}</button>
+          {#if onvalidate}<button type="button" disabled={mutation.busy || !!blocked} onclick={validate}>{t().resources.validate}</button>{/if}
+          <button class="primary" disabled={mutation.busy || !!blocked}>{submitLabel ?? withNames(title)}</button>
         </div>
       </footer>
     </form>
@@ -94,6 +115,10 @@
     padding-left: 1.6em;
     list-style: decimal;
   }
+  .reason {
+    align-self: center;
+  }
+
   /* Keeps the consequences, errors and buttons in view on a long form. */
   footer {
     max-height: 60vh;

@@ -1,5 +1,7 @@
 <!-- A row of labeled values with optional links. Missing values are omitted. -->
 <script lang="ts">
+  import Prose from './Prose.svelte';
+
   let { items }: { items: [label: string, value: string | number | null | undefined, href?: string][] } = $props();
 </script>
 
@@ -8,7 +10,7 @@
     <div>
       <dt class="small muted">{label}</dt>
       <dd>
-        {#if href}<a {href}>{value}</a>{:else}{value}{/if}
+        {#if href}<a {href}>{value}</a>{:else}<Prose text={String(value)} />{/if}
       </dd>
     </div>
   {/each}

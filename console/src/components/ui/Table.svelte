@@ -7,14 +7,15 @@
     label: string;
     /** Headings. Numeric columns are right-aligned. */
     columns: (string | { numeric: string })[];
-    items: Item[];
+    /** `undefined` while they load. */
+    items: Item[] | undefined;
     /** Enables virtual scrolling, which assumes rows of similar height. */
     key?: (item: Item) => string;
     row: Snippet<[Item]>;
     footer?: Item[];
   }
 
-  let { label, columns, items, key, row, footer = [] }: Props = $props();
+  let { label, columns, items: loaded, key, row, footer = [] }: Props = $props();
 
   /** More rows than fit on a screen. */
   const WINDOW = 80;
@@ -25,6 +26,7 @@
   let rowHeight = $state(0);
   let firstVisible = $state(0);
 
+  const items = $derived(loaded ?? []);
   const first = $derived(Math.max(0, Math.min(firstVisible - STEP - (firstVisible % STEP), items.length - WINDOW)));
   const rendered = $derived(key ? items.slice(first, first + WINDOW) : items);
   const remaining = $derived(items.length - first - rendered.length);
@@ -68,7 +70,7 @@
       {#each footer as item, index (index)}<tr>{@render row(item)}</tr>{/each}
     </tfoot>
   </table>
-  {#if items.length === 0}<p class="empty">{t().empty}</p>{/if}
+  {#if items.length === 0}<p class="empty">{loaded ? t().empty : t().loading}</p>{/if}
 </div>
 
 <style>

@@ -55,7 +55,7 @@ export const messages = {
     target: 'Restore to (empty for the end of the archive)',
     onlyUnit: 'Only this unit (empty for all)',
     source: 'From the application SCOPE/NAME (empty for this one)',
-    fenced: 'Hosts confirmed to be powered off (optional, comma-separated)',
+    fenced: 'Hosts confirmed to be powered off',
     withoutReplaced: 'The current databases are damaged; do not read them',
     keepBucket: 'Keep the bucket as it is',
     restoreDeleted: 'Bring back the objects that were deleted since the last backup before that time',

@@ -78,6 +78,7 @@ export const messages = {
     asTable: 'Show as a table',
     breakdown: 'Cost breakdown',
     item: 'Environment or share',
+    unit: 'Unit',
     share: (application: string) => `Share of application ${application}`,
     download: 'Download FOCUS CSV',
     hourly: 'Per hour',
@@ -85,7 +86,7 @@ export const messages = {
     estimate: ({ hourly, monthly, currency }: Estimate) =>
       `Estimated cost: ${formatMoney(hourly, currency, 4)} per hour, ${formatMoney(monthly, currency)} per month`,
     meters: { cpu: 'CPU', memory: 'Memory', storage: 'Storage', instance: 'Application instances', database: 'Databases', address: 'External addresses', balancer: 'Load balancers' },
-    units: { cpu: 'vCPU-hours', memory: 'GiB-hours', storage: 'GiB-hours', instance: 'instance-hours', database: 'replica-hours', address: 'address-hours', balancer: 'balancer-hours' },
+    units: { cpu: 'vCPU-hour', memory: 'GiB-hour', storage: 'GiB-hour', instance: 'instance-hour', database: 'replica-hour', address: 'address-hour', balancer: 'balancer-hour' },
   },
   capacity: {
     description: 'Allocated resources against the capacity of the online members.',

@@ -24,6 +24,7 @@ export const messages = {
   perSecond: (value: string) => `${value}/s`,
   ago: (ms: number) => `${duration(ms)} ago`,
   last: (ms: number) => `Last ${duration(ms)}`,
+  actionOn: (action: string, subject: string) => `${action}: ${subject}`,
   nav: {
     skip: 'Skip to content',
     menu: 'Menu',
@@ -539,7 +540,7 @@ export const messages = {
     'session.required': 'Your session has expired',
     'password.weak': 'The password is too weak',
     'identity.forbidden': 'Permission denied',
-    'operation.awaiting_approval': 'An identical request is awaiting approval',
+    'operation.awaiting_approval': 'Another request is awaiting approval',
     'operation.rejected': 'The operation was rejected',
     'resource.revision_conflict': 'The resource was modified concurrently',
     'resource.already_exists': 'The resource already exists',

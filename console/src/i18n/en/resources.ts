@@ -133,7 +133,7 @@ export const messages = {
     move: 'Current or recent move',
   },
   resources: {
-    tabs: { overview: 'Overview', configuration: 'Configuration', details: 'Details', form: 'Form', yaml: 'YAML' },
+    tabs: { overview: 'Overview', configuration: 'Configuration', details: 'Details', history: 'History', form: 'Form', yaml: 'YAML' },
     kinds: {
       changefeed: 'change feed',
       trafficpolicy: 'traffic policy',

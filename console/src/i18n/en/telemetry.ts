@@ -58,6 +58,9 @@ export const messages = {
     missing: (unit: string) => `${unit} was not examined`,
     truncated: 'Only the most important rows are shown.',
     plan: 'Plan',
+    endSession: 'End session',
+    endSessionEffects: ['The session’s connection is closed, and its open transaction is rolled back.', 'The sessions that wait for its locks continue.'],
+    noProcess: 'A prepared transaction has no session',
     topics: {
       statements: 'Top statements',
       waits: 'Waits',
@@ -87,6 +90,8 @@ export const messages = {
       trend: 'Trend',
       pid: 'Process ID',
       blocked_by: 'Blocked by',
+      user: 'User',
+      application: 'Application',
       state: 'State',
       transaction: 'Transaction',
       waiting: 'Waiting',
@@ -126,7 +131,7 @@ export const messages = {
   alerts: {
     firingCount: (firing: number) => `${firing} firing`,
     count: (firing: number, rules: number) => `${firing} firing, ${rules} alerting rules`,
-    severities: { critical: 'Critical', warning: 'Warning', none: 'None' },
+    severities: { critical: 'Critical', warning: 'Warning', heartbeat: 'Heartbeat', none: 'None' },
     pending: 'Pending',
     rules: 'Alerting rules',
     severity: 'Severity',
@@ -141,6 +146,7 @@ export const messages = {
     effect: 'Notifications are muted. The alert remains visible in the console.',
     summary: (user: string, until: string, comment: string) => `Silenced by ${user} until ${until}: ${comment}`,
     expire: 'Expire',
+    expireEffect: 'The silence ends now. Alerts that still fire are notified again.',
   },
   unavailable: {
     alerts: 'Alerts are unavailable.',

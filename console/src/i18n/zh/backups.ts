@@ -55,7 +55,7 @@ export const messages = {
     target: '恢复至（留空表示归档末尾）',
     onlyUnit: '仅恢复此单元（留空表示全部）',
     source: '来源应用，格式为“作用域/名称”（留空表示本应用）',
-    fenced: '已确认断电的主机（可选，以逗号分隔）',
+    fenced: '已确认断电的主机',
     withoutReplaced: '当前数据库已损坏，不读取其内容',
     keepBucket: '保持存储桶不变',
     restoreDeleted: '找回该时间点之前最近一次备份之后被删除的对象',

@@ -78,6 +78,7 @@ export const messages = {
     asTable: '以表格显示',
     breakdown: '费用构成',
     item: '环境或分摊',
+    unit: '计量单位',
     share: (application: string) => `应用 ${application} 的分摊`,
     download: '下载 FOCUS CSV',
     hourly: '每小时',

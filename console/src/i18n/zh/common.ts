@@ -24,6 +24,7 @@ export const messages = {
   perSecond: (value: string) => `${value}/秒`,
   ago: (ms: number) => `${duration(ms)}前`,
   last: (ms: number) => `最近 ${duration(ms)}`,
+  actionOn: (action: string, subject: string) => `${action}：${subject}`,
   nav: {
     skip: '跳转到正文',
     menu: '菜单',
@@ -539,7 +540,7 @@ export const messages = {
     'session.required': '会话已过期',
     'password.weak': '密码强度不足',
     'identity.forbidden': '权限不足',
-    'operation.awaiting_approval': '相同的请求正在等待审批',
+    'operation.awaiting_approval': '已有其他申请正在等待审批',
     'operation.rejected': '操作被拒绝',
     'resource.revision_conflict': '资源已被并发修改',
     'resource.already_exists': '资源已存在',

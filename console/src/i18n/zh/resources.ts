@@ -132,7 +132,7 @@ export const messages = {
     move: '进行中或最近的迁移',
   },
   resources: {
-    tabs: { overview: '概览', configuration: '配置与密钥', details: '详情', form: '表单', yaml: 'YAML' },
+    tabs: { overview: '概览', configuration: '配置与密钥', details: '详情', history: '变更历史', form: '表单', yaml: 'YAML' },
     kinds: {
       changefeed: '变更流',
       trafficpolicy: '流量策略',

@@ -58,6 +58,9 @@ export const messages = {
     missing: (unit: string) => `未能检查 ${unit}`,
     truncated: '仅显示最重要的行。',
     plan: '执行计划',
+    endSession: '终止会话',
+    endSessionEffects: ['该会话的连接将被关闭，未提交的事务将回滚。', '等待其锁的会话随后继续执行。'],
+    noProcess: '预备事务没有会话',
     topics: {
       statements: '高耗时语句',
       waits: '等待事件',
@@ -87,6 +90,8 @@ export const messages = {
       trend: '趋势',
       pid: '进程 ID',
       blocked_by: '阻塞者',
+      user: '用户',
+      application: '应用',
       state: '状态',
       transaction: '事务时长',
       waiting: '等待时长',
@@ -126,7 +131,7 @@ export const messages = {
   alerts: {
     firingCount: (firing: number) => `${firing} 条告警触发中`,
     count: (firing: number, rules: number) => `${firing} 条告警触发中，共 ${rules} 条告警规则`,
-    severities: { critical: '严重', warning: '警告', none: '无' },
+    severities: { critical: '严重', warning: '警告', heartbeat: '心跳', none: '无' },
     pending: '待触发',
     rules: '告警规则',
     severity: '级别',
@@ -141,6 +146,7 @@ export const messages = {
     effect: '静默期间不发送通知，告警仍显示在控制台中。',
     summary: (user: string, until: string, comment: string) => `由 ${user} 静默至 ${until}：${comment}`,
     expire: '解除静默',
+    expireEffect: '静默立即结束，仍在触发的告警将重新发送通知。',
   },
   unavailable: {
     alerts: '无法获取告警。',

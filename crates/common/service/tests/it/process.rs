@@ -55,8 +55,7 @@ async fn telemetry_has_its_own_session_and_the_priority_to_answer() {
     let process = Process::start(&spec).unwrap();
     let pid = Pid::from_raw(process.pid());
 
-    wait_for("the new session", || getsid(Some(pid)) == Ok(pid))
-    .await;
+    wait_for("the new session", || getsid(Some(pid)) == Ok(pid)).await;
     let nice = getpriority_process(rustix::process::Pid::from_raw(process.pid())).unwrap();
     assert!(nice <= getpriority_process(None).unwrap() + Priority::Serving as i32);
     process.stop(Duration::ZERO).await.unwrap();

@@ -229,7 +229,7 @@ proptest! {
         let parts = (0..6).map(|part| tariff.report(&intervals, &(start + part * 600..start + part * 600 + 600)).total);
         prop_assert_eq!(hour.total, "1.25".parse::<Decimal>().unwrap());
         let rated = hour.lines.iter().map(|line| line.amount.0);
-        prop_assert!(rated.sum::<i64>().abs_diff(125) <= hour.lines.len() as u64 / 2);
+        prop_assert!(rated.sum::<i128>().abs_diff(125) <= hour.lines.len() as u128 / 2);
         prop_assert_eq!(parts.sum::<Decimal>(), hour.total);
         prop_assert_eq!(tariff.report(&whole, &(start..start + 3600)).unallocated, hour.total);
         prop_assert_eq!(hour.tenants.values().copied().sum::<Decimal>() + hour.unallocated, hour.total);
