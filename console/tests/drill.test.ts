@@ -82,12 +82,12 @@ const report = {
     { name: 'unit-1: longest write gap', value: 6_200, unit: 'ms', limit: 5_000 },
     { name: 'time until all replicas rejoined', value: 9_000, unit: 'ms' },
   ],
-  units: [{ requests: { held: 31, gateways: 2 } }, { requests: { held: 4, gateways: 2 } }, {}],
+  units: [{ requests: { held: 31, failed: 2, gateways: 2 } }, { requests: { held: 4, failed: 0, gateways: 2 } }, {}],
 } as Report;
 
 test('reads the measurements of a report', () => {
   const outage = { ms: 6_200, exceededLimitMs: 5_000 };
-  expect(drillResult(drill('succeeded'), report)).toEqual({ isClean: true, acknowledged: 412, lost: 0, outage, held: 35 });
+  expect(drillResult(drill('succeeded'), report)).toEqual({ isClean: true, acknowledged: 412, lost: 0, outage, held: 35, failed: 2 });
 });
 
 test.each<[string, OperationState, Partial<Report>, number | null]>([
