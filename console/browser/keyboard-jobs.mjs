@@ -56,6 +56,8 @@ async function requestScaling(instances) {
   await press(button('Scale…'));
   await type(field('Instances'), instances);
   await page.keyboard.press('Enter');
+  await dialog.getByText('the application has no owner').waitFor();
+  await page.keyboard.press('Enter');
 }
 
 await runSteps({

@@ -176,6 +176,8 @@ await runSteps({
   async '7. scales the application'() {
     await button('扩缩容…').click();
     await field('实例').fill('2');
+    await button('保存').click();
+    await dialog.getByText('应用没有负责人').waitFor();
     await submit();
     assert.equal((await read('applications/loans')).spec.instances, 2);
     await header.getByText('6/6').waitFor();

@@ -478,7 +478,7 @@ async fn competing_request_waits_for_the_decision_and_its_reason() {
     let wang = signed_in(&server, console, "wang", &["approver", "auditor"]).await;
 
     let change = async |value: &str| {
-        let request = li.request(Method::PUT, "/v1/configs/web?scope=emei/web/prod");
+        let request = li.request(Method::PUT, "/v1/configs/shared-config?scope=emei/web/prod");
         let body = json!({"spec": {"values": {"LIMIT": value}}});
         request.json(&body).send().await.unwrap()
     };
@@ -509,7 +509,7 @@ async fn competing_request_waits_for_the_decision_and_its_reason() {
     expect_awaiting(change("2").await).await;
 
     let history = server
-        .get("/v1/audit?object=configs/web&scope=emei/web/prod")
+        .get("/v1/audit?object=configs/shared-config&scope=emei/web/prod")
         .await;
     let history: AuditPage = serde_json::from_value(history).unwrap();
     let users: Vec<&str> = history

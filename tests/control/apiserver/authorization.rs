@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::Policies;
 use dujiang_api::operation::OperationResponse;
+use dujiang_harness::approvals::expect_awaiting;
 use dujiang_harness::browser::{Browser, signed_in};
 use dujiang_harness::fleet::drain_of;
 use dujiang_harness::server::{DEADLINE, TestServer, application, data_center, problem, unit};
@@ -185,9 +186,14 @@ async fn changing_command_requires_certificate() {
         shop["spec"][field] = value;
         shop
     };
+    let scaling = team
+        .request(Method::PUT, shop)
+        .json(&with("instances", json!(2)));
+    let pending = expect_awaiting(scaling.send().await.unwrap()).await;
+    let withdrawal = format!("/v1/operations/{}/reject", pending.operation.name());
     assert_eq!(
-        status_of(&team, Method::PUT, shop, &with("instances", json!(2))).await,
-        202
+        status_of(&team, Method::POST, &withdrawal, &json!({})).await,
+        200
     );
 
     for (field, value) in [

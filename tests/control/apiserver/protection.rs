@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::application::ApplicationSpec;
 use dujiang_api::{Document, DynKind};
 use dujiang_harness::approvals::{approval, approve_as_another, expect_awaiting};
 use dujiang_harness::browser::signed_in;
@@ -266,14 +267,16 @@ async fn approval_covers_only_what_was_shown() {
     let path = "/v1/applications/shop";
     let mut shop = json!({"metadata": {"labels": {}}, "spec": server.get(path).await["spec"]});
 
-    // Labels do not change the generation, and the second request would silently remove the first one's.
-    shop["metadata"]["labels"] = json!({"tier": "core"});
-    let first = server.try_put(path, &shop).await;
+    // Labels do not change the generation, and the request would silently remove a label that was set after the request.
     shop["metadata"]["labels"] = json!({"team": "web"});
-    let second = expect_awaiting(server.try_put(path, &shop).await).await;
-    approve_as_another(&server, first).await;
+    let pending = expect_awaiting(server.try_put(path, &shop).await).await;
+    let app = server.app();
+    let mut stored = app.require::<ApplicationSpec>("shop").await.unwrap();
+    let labels = &mut stored.metadata.labels;
+    labels.insert("tier".to_owned(), "core".to_owned());
+    app.save(stored).await.unwrap();
 
-    let request = server.request_as("operator/another", Method::POST, &approval(&second));
+    let request = server.request_as("operator/another", Method::POST, &approval(&pending));
     let refused = problem(request.send().await.unwrap()).await;
     assert!(
         refused.detail.contains("metadata.labels.tier has changed"),
