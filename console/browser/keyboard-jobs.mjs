@@ -13,7 +13,6 @@ const { button, link, heading, put } = actions(page);
 const { tabTo, press, type, choose } = keyboard(page);
 
 const DEV = 'emei/web/dev';
-const RULE = 'package standard\n\nviolations contains "never" if false\n';
 
 const dialog = page.getByRole('dialog');
 const field = (label) => dialog.getByLabel(label, { exact: true });
@@ -39,6 +38,8 @@ async function find(words, option = words) {
   await page.keyboard.press('Enter');
 }
 
+const openApplication = () => find('loans', `loans ${DEV} App`);
+
 async function submit(label) {
   await press(buttonIn(dialog, label));
   await dialog.waitFor({ state: 'detached' });
@@ -63,9 +64,8 @@ async function requestScaling(instances) {
 await runSteps({
   async 'keeps the lines of a rule'() {
     await signIn('admin');
-    const text = (en, zh) => ({ en, zh });
-    const texts = { title: text('Nothing is forbidden', '不作限制'), rationale: text('An example.', '示例。'), remedy: text('None.', '无。') };
-    await put('standards/example', { version: 1, level: 'may', category: 'ownership', scope: 'Application', rule: RULE, ...texts });
+    const original = (await read('standards/app-owner')).spec;
+    await put('standards/example', { ...original, level: 'may', enforcement: 'audit', version: 1 });
 
     await page.goto('/standards');
     await row(/^example May/).waitFor();
@@ -76,9 +76,12 @@ await runSteps({
     await tabTo(field('Rule'));
     await page.keyboard.press('Control+End');
     await page.keyboard.type('# reviewed\n');
-    await submit('Save');
+    await press(button('Save'));
+    await dialog.getByText('existing violations of example').waitFor();
+    await page.keyboard.press('Enter');
+    await dialog.waitFor({ state: 'detached' });
     const { spec } = await read('standards/example');
-    assert.deepEqual([spec.version, spec.rule], [2, `${RULE}# reviewed\n`]);
+    assert.deepEqual([spec.version, spec.rule], [2, `${original.rule}# reviewed\n`]);
   },
 
   async 'explains a mistake in YAML'() {
@@ -128,14 +131,16 @@ await runSteps({
   },
 
   async 'rolls a release back, and out again'() {
-    await find('loans application', `loans ${DEV} App`);
+    await signIn('chen');
+    await openApplication();
     await press(button('Roll back…'));
     await submit('Roll back');
     await hasState('Succeeded');
     await press(link('loans'));
+    await row(/^loans-2 .*Rolled back/).waitFor();
+    await checkInBothLanguages('roll-out-again');
     await press(buttonIn(row(/^loans-2 .*Rolled back/), 'Roll out again…'));
     await heading('Roll out again: loans-2 → dev').waitFor();
-    await checkInBothLanguages('roll-out-again');
     await submit('Roll out again');
     await hasState('Succeeded');
   },
@@ -144,14 +149,16 @@ await runSteps({
     await signIn('admin');
     await put('zones/dev-test', { ...(await read('zones/dev-test')).spec, approval: true });
     await signIn('chen');
-    await find('loans application', `loans ${DEV} App`);
+    await openApplication();
     await requestScaling('２');
     await hasState('Awaiting approval');
 
     await page.goBack();
     await page.getByText('spec.instances: 1 → 2').waitFor();
     await checkInBothLanguages('pending-change');
-    await requestScaling('3');
+    await press(button('Scale…'));
+    await type(field('Instances'), '3');
+    await page.keyboard.press('Enter');
     await dialog.getByText('Another request is awaiting approval').waitFor();
     await page.keyboard.press('Escape');
   },
@@ -166,7 +173,7 @@ await runSteps({
     await submit('Reject');
 
     await signIn('chen');
-    await find('loans application', `loans ${DEV} App`);
+    await openApplication();
     await requestScaling('3');
     await hasState('Awaiting approval');
     await signIn('li');
@@ -176,12 +183,12 @@ await runSteps({
 
   async 'answers who changed the application, and who approved'() {
     await signIn('chen');
-    await find('loans application', `loans ${DEV} App`);
+    await openApplication();
     await press(link('History'));
     await row(/li.*Rejected.*先扩到三个/).waitFor();
     await row(/chen.*Requested.*roll loans-2/).first().waitFor();
     await press(row(/li.*Approved.*Requested by chen/).locator('summary').first());
-    await row('spec.instances 1 3').last().waitFor();
+    await page.getByRole('row', { name: 'spec.instances 1 3', exact: true }).waitFor();
     assert.doesNotMatch(await page.getByRole('main').innerText(), /--[a-z2-7]{12}/);
     await checkInBothLanguages('history');
 
@@ -197,6 +204,7 @@ await runSteps({
   },
 
   async 'shows a project with its environments, and prices with their units'() {
+    await signIn('chen');
     await page.goto('/projects');
     await press(link('web'));
     await link(DEV).waitFor();

@@ -34,7 +34,7 @@ test.each([
   ['spec.port: 0 is not between 1 and 9; spec.zone: cannot change', 'spec.port：0 不在 1 至 9 之间；spec.zone：不可修改'],
   ['Tenant running does not exist; did you mean `runner`?', '租户 running 不存在；您是否想输入 `runner`？'],
   ['cannot apply the migration: column "a" of relation "b" contains null values', '无法执行迁移：column "a" of relation "b" contains null values'],
-  ['Application web: the application has no owner [app-owner]', 'Application web：应用没有负责人 [app-owner]'],
+  ['Application web: the application has no owner [app-owner]', '应用 web：应用没有负责人 [app-owner]'],
   [
     "may be missing in c: every commit since 2026-03-20T02:00:00Z; the lag at the primary's last report was 9 bytes, 20 ms, 3 counted transactions; commits of epoch 3 may be missing: needs a, or 1 more of b, c",
     'c 可能缺少：2026-03-20T02:00:00Z 之后的所有提交；主库最后上报时的延迟为 9 字节、20 毫秒，已统计 3 个事务；可能缺少纪元 3 的提交：需要 a，或 b, c 中的另外 1 个',

@@ -65,6 +65,12 @@ export function translate(labels: Record<string, string>, name: string): string 
   return Object.hasOwn(labels, key) ? labels[key]! : name.replace(/[_-]/g, ' ').replace(/^./, (first) => first.toUpperCase());
 }
 
+/** The name of a kind within a sentence: `freeze window` for `FreezeWindow`. */
+export function kindLabel(kind: string): string {
+  const labels: Record<string, string> = t().resources.kinds;
+  return labels[kind.toLowerCase()] ?? kind.replace(/(?<=[a-z])(?=[A-Z])/g, ' ').toLowerCase();
+}
+
 /** The label of the top-level field in a path such as `spec.env.NAME`. An English reader needs only the path. */
 export function fieldLabel(path: string): string {
   const name = /^(?:spec|params|metadata)\.(\w+)/.exec(path)?.[1];

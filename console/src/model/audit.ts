@@ -34,10 +34,13 @@ export function operationOf({ before, after }: Entry): AuditedOperation | undefi
 /** The fields that the entry changed, or that its operation is to change. Fields that the platform maintains are left out. */
 export function changesOf({ before, after }: Entry): [string, FieldChange][] {
   const [old, current] = [recordsOf(before), recordsOf(after)];
-  return Object.keys({ ...old, ...current }).flatMap((key): [string, FieldChange][] => {
+  const changes = Object.keys({ ...old, ...current }).flatMap((key): [string, FieldChange][] => {
     if (key.startsWith(OPERATIONS)) return Object.entries(current[key]?.status?.approval?.changes ?? {});
 
     const [from, to] = [old[key], current[key]].map((record) => ({ spec: record?.spec ?? {}, metadata: { labels: record?.metadata?.labels ?? {} } }));
     return changedFields(from, to).map(({ path, before, after }) => [path, { old: before, new: after }]);
   });
+
+  // An approval stores the operation and its resource together, and both have the change.
+  return [...new Map(changes)];
 }

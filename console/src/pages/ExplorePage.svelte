@@ -33,7 +33,8 @@
 
   function applyRange(event: SubmitEvent) {
     event.preventDefault();
-    navigate(withQuery(absoluteRange(Date.parse(from ?? ''), Date.parse(to ?? ''))));
+    const times = [from, to].map((time) => Date.parse(time ?? ''));
+    navigate(withQuery(absoluteRange(Math.min(...times), Math.max(...times))));
   }
 
   /** Copies a link with an absolute time range. */
@@ -52,7 +53,7 @@
   </nav>
   <form onsubmit={applyRange} onfocusin={() => (draft ??= shown)}>
     <TimeInput label={t().explore.from} name="from" required bind:value={() => from, (next) => (draft = { from: next, to })} />
-    <TimeInput label={t().explore.to} name="to" required earliest={from ? Date.parse(from) + 1_000 : undefined} bind:value={() => to, (next) => (draft = { from, to: next })} />
+    <TimeInput label={t().explore.to} name="to" required bind:value={() => to, (next) => (draft = { from, to: next })} />
     <button>{t().apply}</button>
   </form>
   <!-- The clipboard is available only in secure contexts. -->

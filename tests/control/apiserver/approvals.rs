@@ -479,7 +479,7 @@ async fn competing_request_waits_for_the_decision_and_its_reason() {
 
     let change = async |value: &str| {
         let request = li.request(Method::PUT, "/v1/configs/shared-config?scope=emei/web/prod");
-        let body = json!({"spec": {"values": {"LIMIT": value}}});
+        let body = json!({"spec": {"values": {}, "documents": {"DEFAULT_GROUP/limit.txt": value}}});
         request.json(&body).send().await.unwrap()
     };
     let first = expect_awaiting(change("1").await).await.operation;

@@ -70,7 +70,9 @@
       </td>
       <td class="object">
         {#if operation}
-          <a href={pathTo('operations', operation.name)}><Prose text={serverText(operation.summary) || withNames(operation.name)} /></a>
+          {const [title, ...remarks] = $derived(serverText(operation.summary).split(/(?<=;) |(?<=；)/))}
+          <a href={pathTo('operations', operation.name)}><Prose text={title || withNames(operation.name)} /></a>
+          <span class="small muted"><Prose text={remarks.join(' ')} /></span>
         {:else}
           {@render named(object)}
         {/if}

@@ -3,7 +3,7 @@
   import { discovery } from '../../api/discovery.svelte';
   import { isPermitted, writableScopes } from '../../api/permissions.svelte';
   import { scopes } from '../../api/scopes.svelte';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { kindLabel, t } from '../../i18n/index.svelte';
   import type { ResourceDraft } from '../../model/resource';
   import { resultPath } from '../../model/routes';
   import { BUILT_IN, isWithin, levelOf, overlaps } from '../../model/scope';
@@ -37,7 +37,7 @@
 </script>
 
 {#if kind}
-  {const label = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)))}
+  {const label = $derived(t().resources.create(kindLabel(kind.kind)))}
   {const offersBuiltIn = $derived(!own && (kind.level === 'platform' || isWithin(BUILT_IN, scope)) && isPermitted('resources.write', BUILT_IN, plural))}
   {const owners = $derived([...(offersBuiltIn ? [''] : []), ...writableScopes(kind, scope)])}
   {const lacksParent = $derived(!scopes.paths.some((path) => levelOf(path) === kind.level && overlaps(path, scope)))}

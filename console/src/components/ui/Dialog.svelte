@@ -31,6 +31,8 @@
     color: var(--foreground);
     text-align: left;
     white-space: normal;
+    /* Keeps the focused field above a form's sticky footer. */
+    scroll-padding-bottom: 180px;
   }
 
   .wide {

@@ -102,8 +102,9 @@
           {#if blocked}<span class="reason small muted">{blocked}</span>{/if}
           <button type="button" onclick={onclose}>{cancelLabel ?? t().cancel}</button>
           {@render buttons?.()}
-          {#if onvalidate}<button type="button" disabled={mutation.busy || !!blocked} onclick={validate}>{t().resources.validate}</button>{/if}
-          <button class="primary" disabled={mutation.busy || !!blocked}>{submitLabel ?? withNames(title)}</button>
+          <!-- A busy button keeps the focus, so that Enter submits again after a warning. -->
+          {#if onvalidate}<button type="button" disabled={!!blocked} aria-disabled={mutation.busy} onclick={validate}>{t().resources.validate}</button>{/if}
+          <button class="primary" disabled={!!blocked} aria-disabled={mutation.busy}>{submitLabel ?? withNames(title)}</button>
         </div>
       </footer>
     </form>

@@ -14,14 +14,15 @@
   let { value = $bindable(), read, format, objection, ...attributes }: Props = $props();
 
   let typed = $state<string>();
-  let isFocused = $state(false);
+  /** A text that is still being typed is not called wrong yet. */
+  let isTyping = $state(false);
 
   // Once the program sets another value, the typed text is out of date.
   const own = $derived(typed !== undefined && read(typed) === (value ?? undefined) ? typed : undefined);
   const error = $derived((own?.trim() && objection(read(own))) || '');
 
   function type(text: string) {
-    typed = text;
+    [typed, isTyping] = [text, true];
     value = read(text);
   }
 </script>
@@ -30,12 +31,13 @@
   autocomplete="off"
   spellcheck="false"
   {...attributes}
-  aria-invalid={attributes['aria-invalid'] || (!!error && !isFocused)}
-  bind:focused={isFocused}
+  aria-invalid={attributes['aria-invalid'] || (!!error && !isTyping)}
+  onblur={() => (isTyping = false)}
+  oninvalid={() => (isTyping = false)}
   bind:value={() => own ?? (value == null ? '' : format(value)), type}
   {@attach (input) => input.setCustomValidity(error || (own && attributes.required && !own.trim() && objection(undefined)) || '')}
 />
-{#if error && !isFocused}<span class="small" role="alert">{error}</span>{/if}
+{#if error && !isTyping}<span class="small" role="alert">{error}</span>{/if}
 
 <style>
   span {

@@ -23,7 +23,10 @@
   const toIso = (ms: number) => new Date(ms).toISOString();
   const example = formatDateTime(toIso(live.now));
 
+  let typed = $state('');
+
   const text = $derived(t().inputs);
+  const understood = $derived(value && readTime(typed) === value && formatDateTime(value) !== typed ? formatDateTime(value) : '');
   const range = $derived(text.timeRange(...([earliest, latest].map((ms) => (ms === undefined ? '' : formatDateTime(toIso(ms)))) as [string, string])));
   const zone = $derived(formatZone(value ?? toIso(live.now)));
 
@@ -36,6 +39,16 @@
 
 <div>
   {#if label}<label for={id}>{label}</label>{/if}
-  <ParsedInput {id} placeholder={example} {...attributes} aria-describedby="{ownId}-zone {attributes['aria-describedby'] ?? ''}" read={readTime} format={formatDateTime} {objection} bind:value />
-  <p id="{ownId}-zone" class="small muted">{text.zone(value ? formatDateTime(value) : '', zone)} {range}</p>
+  <ParsedInput
+    {id}
+    placeholder={example}
+    {...attributes}
+    aria-describedby="{ownId}-zone {attributes['aria-describedby'] ?? ''}"
+    read={readTime}
+    format={formatDateTime}
+    {objection}
+    oninput={({ currentTarget }) => (typed = currentTarget.value)}
+    bind:value
+  />
+  <p id="{ownId}-zone" class="small muted">{text.zone(understood, zone)} {range}</p>
 </div>
