@@ -225,6 +225,7 @@ await runSteps({
   },
 
   async 'does not show a cancelled drill as a success'() {
+    await button(`${text.cancel}…`).click();
     await button(text.cancel).click();
     await panel.getByText(text.cancelled, { exact: true }).waitFor(DRILL_TIMEOUT);
     assert.equal(await panel.getByText(text.succeeded, { exact: true }).count(), 0);

@@ -20,7 +20,7 @@ await runSteps({
     await page.goto('/');
     await signIn('admin', password);
     await navigate('Queues');
-    await button('Create Queue…').click();
+    await button('Create queue…').click();
     await field('Name').fill('orders');
     await dialog.getByText('More options').click();
     await button('Add').click();
@@ -109,6 +109,7 @@ await runSteps({
     await button('Start operation').click();
     await heading('Reserve a').waitFor();
     for (const [control, state] of Object.entries({ Pause: 'Paused', Resume: 'Running', 'Cancel operation': 'Cancelled' })) {
+      if (state === 'Cancelled') await button(`${control}…`).click();
       await button(control).click();
       await page.locator('.page-header').getByText(state).waitFor();
       if (control === 'Pause') await checkPage('operation-paused');

@@ -214,6 +214,25 @@ const steps = {
     await checkPage('application');
   },
 
+  async 'ends a blocking session'() {
+    await hostCommand('queue-for-a-lock');
+    const application = page.url();
+    const report = '/v1/database-health?topic=blocking&unit=unit-2';
+    const hasQueue = async () => (await (await page.request.get(report)).json()).rows?.length === 2;
+    const deadline = AbortSignal.timeout(60_000);
+    while (!(await hasQueue())) deadline.throwIfAborted();
+
+    await page.goto('/units/unit-2?health=blocking');
+    await button('End session…').nth(1).waitFor();
+    await checkPage('blocking');
+    await button('End session…').first().click();
+    await heading(/^End session: \d+ · .* · unit-2$/).waitFor();
+    await button('End session').click();
+    await page.locator('.page-header').getByText('Succeeded').waitFor();
+    assert(!(await hasQueue()));
+    await page.goto(application);
+  },
+
   async 'shows an instance restart'() {
     await page
       .getByRole('row', { name: /bank-0 chengdu-2/ })

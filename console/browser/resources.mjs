@@ -99,6 +99,8 @@ await runSteps({
     await button('Edit…').click();
     await field(DC).check();
     await dialog.getByText(`Data centers: a, b, c → a, b, c, ${DC}`).waitFor();
+    await button('Save').click();
+    await dialog.getByText('the application has no owner').waitFor();
     await checkPage('edit-application');
     await button('Save').click();
     await approve(new RegExp(`spec.data_centers.*${DC}`), 'Applications', 'shop');

@@ -37,8 +37,8 @@ const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.
 const LOCALES = { en: 'en-GB', zh: 'zh-CN' };
 
 /** Serves a build of the console instead of the embedded one, so that a change needs no Rust build. */
-function serveBuild(context, dist) {
-  const isConsole = ({ pathname }) => !/^\/(v1|api)\//.test(pathname);
+function serveBuild(context, url, dist) {
+  const isConsole = ({ origin, pathname }) => origin === new URL(url).origin && !/^\/(v1|api)\//.test(pathname);
   return context.route(isConsole, (route, request) =>
     route.fulfill({ path: join(dist, request.isNavigationRequest() ? 'index.html' : new URL(request.url()).pathname) }),
   );
@@ -51,7 +51,7 @@ export async function launch(url, dir, { language = 'en', otherOrigins = [] } = 
   const browser = await chromium.launch({ executablePath: CHROMIUM, args: CHROMIUM_FLAGS });
   const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: LOCALES[language], timezoneId: 'Asia/Shanghai', reducedMotion: 'reduce' });
   context.setDefaultTimeout(TIMEOUT_MS);
-  if (process.env.CONSOLE_DIST) await serveBuild(context, process.env.CONSOLE_DIST);
+  if (process.env.CONSOLE_DIST) await serveBuild(context, url, process.env.CONSOLE_DIST);
   const page = await context.newPage();
   /** Failed requests are excluded, because the tests provoke them. */
   const problems = [];
@@ -74,7 +74,7 @@ export async function launch(url, dir, { language = 'en', otherOrigins = [] } = 
       assert.deepEqual(problems, []);
     } catch (error) {
       await screenshotFailure().catch(() => {});
-      console.error(problems);
+      console.error(problems, await page.locator('dialog footer, [role=alert]').allTextContents().catch(() => []));
       throw error;
     } finally {
       await browser.close();

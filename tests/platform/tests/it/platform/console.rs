@@ -102,6 +102,14 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
         "suspend-control-plane" => (Kind::Control, None, Signal::SIGSTOP),
         "resume-control-plane" => (Kind::Control, None, Signal::SIGCONT),
         "kill-instance" => (Kind::Application, Some("chengdu-2"), Signal::SIGKILL),
+        "queue-for-a-lock" => {
+            let sql = "SELECT pg_advisory_lock(7), pg_sleep(90)";
+            for _ in 0..2 {
+                let mut psql = cluster.command(&["db", "psql", "unit-2", "--", "-c", sql]);
+                tokio::spawn(async move { psql.kill_on_drop(true).output().await });
+            }
+            return;
+        }
         "stop-load" => {
             load.take().unwrap().stop().await.unwrap();
             let verification = cluster.verify().await.unwrap();
