@@ -277,7 +277,7 @@ fn incus_conforms() {
 }
 
 #[test]
-#[ignore = "engines: needs root to run Incus"]
+#[ignore = "full: needs root to run Incus"]
 fn incus_machine_is_managed_in_a_browser() {
     with_cluster(async |mut cloud| {
         let console = cloud.server.open_console().await;
