@@ -66,10 +66,10 @@
       [t().databases.repair, repair && `${t().databases.repairSteps[repair.step ?? 'prepare']}, ${progress}`],
       [t().databases.repairCause, repair?.cause && serverText(repair.cause)],
       [t().databases.damage, damage && serverText(damage)],
-      [t().databases.remedy, remedy && serverText(remedy)],
       [t().databases.quarantine, quarantine && `${quarantine.path} (${serverText(quarantine.cause)})`],
     ]}
   />
+  {#if remedy}<p class="subtitle"><strong>{t().databases.remedy}</strong> <Prose text={serverText(remedy)} /></p>{/if}
   <Section title={t().fields.replicas}><DatabaseTable items={databasesOf(view)} /></Section>
   <MetricPanels panels={panelsOf.database(unit, dc)} />
   {#if session.can('databases.list')}<DatabaseHealth {unit} />{/if}

@@ -14,7 +14,6 @@
   import { pageTitle } from '../shell/menu';
   import ChangeTable from '../ui/ChangeTable.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
-  import Prose from '../ui/Prose.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
 
@@ -71,14 +70,14 @@
       <td class="object">
         {#if operation}
           {const [title, ...remarks] = $derived(serverText(operation.summary).split(/(?<=;) |(?<=；)/))}
-          <a href={pathTo('operations', operation.name)}><Prose text={title || withNames(operation.name)} /></a>
-          <span class="small muted"><Prose text={remarks.join(' ')} /></span>
+          <a href={pathTo('operations', operation.name)}>{title || withNames(operation.name)}</a>
+          <span class="small muted">{remarks.join(' ')}</span>
         {:else}
           {@render named(object)}
         {/if}
         {#if scope}<span class="tag">{scope}</span>{/if}
         {#if approval}<p class="muted">{t().approval.requestedBy(approval)}</p>
-        {:else if operation?.reason}<p class="muted"><Prose text={serverText(operation.reason)} /></p>{/if}
+        {:else if operation?.reason}<p class="muted">{serverText(operation.reason)}</p>{/if}
         {#if before !== null || after !== null}
           <details>
             <summary>{text.change}</summary>

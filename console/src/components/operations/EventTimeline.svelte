@@ -16,10 +16,12 @@
 
 <ol aria-live="polite">
   {#each events as event, n (n)}
+    {const reason = $derived(serverText(event.reason))}
     <li class={{ failed: operation.status.state === 'failed' && n === events.length - 1 }}>
       <span class="elapsed">{formatOffset(Date.parse(event.at) - start)} s</span>
       <strong>{eventLabel(t().events, event.name)}</strong>
-      <span class="muted" style:white-space="pre-wrap"><Prose text={serverText(event.reason)} /></span>
+      <!-- The request can quote a shell command, whose backticks are part of the command. -->
+      <span class="muted" style:white-space="pre-wrap">{#if n === 0}{reason}{:else}<Prose text={reason} />{/if}</span>
     </li>
   {/each}
   {#if !isFinished(operation)}

@@ -54,7 +54,7 @@
 
 <FormDialog
   title={t().operations.start}
-  effects={t().effects[type] ?? (root.description ? [serverText(root.description)] : [])}
+  effects={t().effects[type] ?? (root.description ? [serverText(root.description).replaceAll('`', '')] : [])}
   blocked={!type && t().forms.chooseOperation}
   onvalidate={() => starter.validate(type, params)}
   onsubmit={async () => navigate(pathTo('operations', (await starter.start(type, params)).metadata.name))}

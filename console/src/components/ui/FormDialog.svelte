@@ -85,7 +85,7 @@
           <div>
             <h3>{t().operations.effects}</h3>
             <ol>
-              {#each effects as effect (effect)}<li><Prose text={withNames(effect)} /></li>{/each}
+              {#each effects as effect (effect)}<li>{withNames(effect)}</li>{/each}
             </ol>
           </div>
         {/if}

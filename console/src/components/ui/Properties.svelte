@@ -1,7 +1,5 @@
 <!-- A row of labeled values with optional links. Missing values are omitted. -->
 <script lang="ts">
-  import Prose from './Prose.svelte';
-
   let { items }: { items: [label: string, value: string | number | null | undefined, href?: string][] } = $props();
 </script>
 
@@ -10,7 +8,7 @@
     <div>
       <dt class="small muted">{label}</dt>
       <dd>
-        {#if href}<a {href}>{value}</a>{:else}<Prose text={String(value)} />{/if}
+        {#if href}<a {href}>{value}</a>{:else}{value}{/if}
       </dd>
     </div>
   {/each}

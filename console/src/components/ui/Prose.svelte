@@ -1,4 +1,4 @@
-<!-- A text in which backticks mark a command or a name. -->
+<!-- A message in which backticks mark a command or a name. Not for a user's values, whose backticks must stay visible. -->
 <script lang="ts">
   let { text }: { text: string } = $props();
 </script>
