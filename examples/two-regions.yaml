@@ -176,7 +176,7 @@ spec: { cpu: 2, memory_mib: 1024, disk_gib: 2 }
 ---
 kind: Image
 metadata: { name: busybox }
-spec: { description: BusyBox with a web server on port 80 }
+spec: { description: BusyBox，自带监听 80 端口的 Web 服务器 }
 ---
 kind: Zone
 metadata: { name: dev-test }
@@ -193,7 +193,7 @@ spec: { approval: true, flavors: [small, medium], images: [busybox] }
 kind: Template
 metadata: { name: web }
 spec:
-  description: One small web server
+  description: 一台小型 Web 服务器
   quota: { machines: 3 }
   machines:
     web: { flavor: small, image: busybox }

@@ -195,7 +195,7 @@ await runSteps({
     await find('Audit log');
     await choose(page.getByLabel('Action'), 'Approve a request');
     await choose(page.getByLabel('Object'), 'Applications');
-    await type(page.getByLabel('Name'), `${DEV}/loans`);
+    await type(page.getByLabel('Name'), 'loans');
     await page.keyboard.press('Enter');
     await row(/Rejected/).waitFor({ state: 'detached' });
     await row(/li.*Approved/).waitFor();

@@ -12,7 +12,7 @@ const SITE = 'http://localhost';
 const STATIC = fileURLToPath(new URL('../../examples/mobile/static/', import.meta.url));
 const WANG = '000010000000000019';
 const CHEN = '039960000000000031';
-const HOLDERS = { [WANG]: '王建国', [CHEN]: '陈志强' };
+const HOLDERS = { [WANG]: '王建国', [CHEN]: '陈志强', ['1'.repeat(18)]: '李秀英' };
 const LOAN = { currency: 'CNY', principal: '30000.00', instalments: 24, unpaid: 23 };
 const CUSTOMER = {
   name: '李秀英',
@@ -114,7 +114,7 @@ await runSteps({
 
   async 'explains a refusal in the language of the customer'() {
     await page.locator('#language').click();
-    for (const [code, expected] of [['account.limit_exceeded', /^金额超出账户限额。[^a-z]*$/], ['posting.torn', /代码 posting\.torn。$/]]) {
+    for (const [code, expected] of [['account.limit_exceeded', /^金额超出账户限额。[^a-z]*$/], ['routing.key_invalid', /^账号有误/], ['posting.torn', /代码 posting\.torn。$/]]) {
       problem = { code, detail: 'an integer from 1 to 10^15 minor units' };
       await enterTransfer();
       await page.locator('#send').click();
@@ -127,6 +127,14 @@ await runSteps({
 
     problem = undefined;
     await page.locator('#language').click();
+  },
+
+  async 'refuses the paying account as the payee, before the confirmation'() {
+    await enterTransfer('1'.repeat(18));
+    await shows('#message', 'held under another name');
+    await page.locator('input[name=name]').fill('');
+    await page.locator('#next').click();
+    await shows('#message', 'cannot pay into the account from which you pay');
   },
 
   async 'refuses the name of a saved payee with another number'() {

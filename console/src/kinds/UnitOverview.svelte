@@ -1,5 +1,6 @@
 <!-- Overview tab of a unit: warnings, topology, replicas, backups, metrics, operations and logs. -->
 <script lang="ts">
+  import { alerts } from '../api/alerts.svelte';
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
   import DatabaseHealth from '../components/databases/DatabaseHealth.svelte';
@@ -19,16 +20,18 @@
   import { affects } from '../model/operation';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
+  import { alertNotice } from '../model/workload-notices';
 
   let { name }: { name: string } = $props();
 
   const view = $derived(live.status?.units[name]);
+  const firing = $derived(alerts.actionable.filter(({ alert }) => alert.labels['unit'] === name).map((active) => alertNotice(active, undefined)));
   const latest = $derived(live.operations.find((operation) => affects(operation, 'units', name)));
 </script>
 
 {#if live.status && view}
   {const notices = $derived(collectNotices({ ...live.status, units: { [name]: view } }, []))}
-  <NoticeList notices={notices.filter(({ scope }) => scope !== undefined)} />
+  <NoticeList notices={[...notices.filter(({ scope }) => scope !== undefined), ...firing]} />
   {#if !session.isTenantUser}<Topology status={live.status} units={[name]} />{/if}
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>
   {#if session.can('databases.list')}<DatabaseHealth unit={name} /><UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}

@@ -71,10 +71,11 @@ export function logsPath({ labels, activeAt }: Pick<Alert, 'labels' | 'activeAt'
   return explorePath({ last: `${minutes}m`, ...filter });
 }
 
-/** The health report of a unit that shows the cause of each alert. */
+/** The health report of a unit in which to look first for the cause of each alert. */
 const HEALTH_TOPICS: Record<string, string> = {
   LockWaitLong: 'blocking',
   LongTransaction: 'blocking',
+  UnitNotServing: 'blocking',
   ConnectionsAlmostExhausted: 'waits',
   UnitOverloaded: 'waits',
   LatencyHigh: 'statements',

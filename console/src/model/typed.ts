@@ -38,6 +38,9 @@ export function readPeriod(text: string): string | undefined {
   return date?.rest === '' ? date.iso : undefined;
 }
 
+/** Like `readPeriod`, but a month is not enough. */
+export const readDay = (text: string) => (splitDate(normalize(text))?.isDay ? readPeriod(text) : undefined);
+
 const pad = (digits: string | number) => String(digits).padStart(2, '0');
 
 /** Returns an instant in ISO 8601. Without a zone the text is local time, and without a time of day it is midnight. */

@@ -9,7 +9,7 @@
   import PeriodInput from '../components/ui/PeriodInput.svelte';
   import { t } from '../i18n/index.svelte';
   import type { Resource } from '../model/resource';
-  import { idOf, labelOf } from '../model/scope';
+  import { idOf, labelOf, pathOf } from '../model/scope';
 
   const id = $props.id();
   const resources = new Query<Resource[]>();
@@ -18,7 +18,10 @@
 
   const text = $derived(t().audit);
   const plurals = $derived([...discovery.readableKinds.map(({ plural }) => plural), 'users'].sort((a, b) => pageTitle(a).localeCompare(pageTitle(b))));
-  const ids = $derived(new Map(resources.value?.map(({ metadata }) => [labelOf(metadata), idOf(metadata)])));
+  const existing = $derived(resources.value?.map(({ metadata }) => metadata) ?? []);
+  /** A name without its scope stands for all of its namesakes. */
+  const ids = $derived(existing.filter((metadata) => [metadata.name, pathOf(metadata)].includes(form.name.trim())).map(idOf));
+  const refusals = $derived(Object.entries(t().problems).filter(([code]) => !code.startsWith('console.')));
 
   $effect(() => {
     const { plural } = form;
@@ -30,7 +33,8 @@
     event.preventDefault();
     const { plural, name, user, ...rest } = form;
     // A deleted resource is not in the list, and the server resolves its name.
-    filter = { ...rest, user: user.trim(), object: plural && `${plural}/${ids.get(name) ?? name.trim()}` };
+    const objects = (ids.length > 0 ? ids : [name.trim()]).map((id) => `${plural}/${id}`);
+    filter = { ...rest, user: user.trim(), object: plural && objects.join() };
   }
 </script>
 
@@ -54,14 +58,21 @@
     </label>
     {#if form.plural}
       <label>{t().fields.name} <input required list={id} autocapitalize="none" spellcheck="false" bind:value={form.name} /></label>
-      <datalist {id}>{#each ids.keys() as value (value)}<option {value}></option>{/each}</datalist>
+      <datalist {id}>{#each existing.map(labelOf) as value (value)}<option {value}></option>{/each}</datalist>
     {/if}
-    <label>{text.result} <input list="{id}-results" placeholder="done" bind:value={form.result} /></label>
-    <datalist id="{id}-results">
-      {#each Object.entries(text.results) as [value, label] (value)}<option {value}>{label}</option>{/each}
-    </datalist>
+    <label>
+      {text.result}
+      <select bind:value={form.result}>
+        <option value="">{t().logs.all}</option>
+        {#each Object.entries(text.results) as [value, label] (value)}<option {value}>{label}</option>{/each}
+        <optgroup label={text.refusals}>
+          {#each refusals as [value, label] (value)}<option {value}>{label}</option>{/each}
+        </optgroup>
+      </select>
+    </label>
     <PeriodInput bind:value={form.period} />
     <button>{t().search}</button>
   </form>
 </div>
+{#if filter['object'] && resources.value && ids.length === 0}<p class="subtitle">{text.unknownName}</p>{/if}
 {#key filter}<AuditTable filter={{ ...filter, scope: scopes.selected }} />{/key}

@@ -6,6 +6,7 @@
   import { Query } from '../api/request.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import ParsedInput from '../components/ui/ParsedInput.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -13,6 +14,7 @@
   import { formatTime } from '../model/format';
   import { pathTo, queryString } from '../model/routes';
   import { withNames } from '../model/scope';
+  import { readDay } from '../model/typed';
   import { navigate, route, withQuery } from '../router.svelte';
 
   let { application, name }: { application: string; name: string } = $props();
@@ -25,6 +27,7 @@
 
   const spec = $derived(live.applications[application]?.spec.reports?.items.find((item) => item.name === name));
   const query = new Query<AppReport & { generatedAt: string }>();
+  let day = $derived<string | null | undefined>(route.query.get('day'));
 
   $effect(() => {
     const path = apiPath('applications', application, 'reports', name) + queryString(Object.fromEntries(route.query));
@@ -36,7 +39,7 @@
 
   function onsubmit(event: SubmitEvent & { currentTarget: HTMLFormElement }) {
     event.preventDefault();
-    navigate(withQuery(Object.fromEntries(new FormData(event.currentTarget)) as Record<string, string>));
+    navigate(withQuery({ ...(Object.fromEntries(new FormData(event.currentTarget)) as Record<string, string>), day: day ?? '' }));
   }
 </script>
 
@@ -48,7 +51,14 @@
   {#if spec?.parameters?.length}
     <form class="inline-form" {onsubmit}>
       {#each spec.parameters as parameter (parameter)}
-        <label>{translate(t().fields, parameter)} <input name={parameter} value={route.query.get(parameter)} /></label>
+        <label>
+          {translate(t().fields, parameter)}
+          {#if parameter === 'day'}
+            <ParsedInput name={parameter} placeholder="2026-11-03" read={readDay} format={String} objection={(read) => !read && t().inputs.day} bind:value={day} />
+          {:else}
+            <input name={parameter} value={route.query.get(parameter)} />
+          {/if}
+        </label>
       {/each}
       <button>{t().apply}</button>
     </form>

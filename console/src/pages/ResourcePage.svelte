@@ -66,6 +66,9 @@
     return (Object.keys(contents) as (keyof typeof contents)[]).filter((tab) => contents[tab]);
   });
   const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
+  const operations = $derived(live.operations.filter((operation) => partsOf(plural).some((part) => affects(operation, part, name))));
+  /** The notices of a scope include its pending requests. */
+  const showsNotices = $derived(activeTab === 'overview' && ['environments', 'projects'].includes(plural));
   const zone = $derived(resource && scopes.zoneOf(innerScope(resource)));
 
   setActionScope(() => resource && innerScope(resource));
@@ -110,7 +113,7 @@
 </div>
 {#if cause}<p class="subtitle"><Prose text={withNames(serverText(cause))} /></p>{/if}
 <ErrorMessage problem={query.problem} />
-<ApprovalQueue operations={live.operations.filter((operation) => partsOf(plural).some((part) => affects(operation, part, name)))} />
+{#if !showsNotices}<ApprovalQueue {operations} />{/if}
 {#if row}
   <div class="tabs">
     {#each tabs as tab (tab)}<a href={withQuery({ tab })} aria-current={tab === activeTab}>{t().resources.tabs[tab]}</a>{/each}

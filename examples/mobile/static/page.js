@@ -58,11 +58,13 @@ function list(id, rows) {
 function entryRow({ day, at, kind, text: narrative, counterparty, posting, amount, balance }, isDetailed) {
   const isCredit = !amount.startsWith("-");
   const title = KINDS[kind === "transfer" ? `transfer_${isCredit ? "in" : "out"}` : kind] ?? KINDS.other;
-  const party = counterparty && [counterparty.name, grouped(counterparty.account)].filter(Boolean).join(" ");
+  // The bank's unit does not know the names of another unit's customers.
+  const saved = account.payees.find((payee) => payee.account === counterparty?.account);
+  const party = counterparty && [counterparty.name ?? saved?.name, grouped(counterparty.account)].filter(Boolean).join(" ");
   const details = [
     party && text(isCredit ? "entryFrom" : "entryTo", party),
     WRITTEN_BY_PEOPLE.includes(kind) && narrative && text("entryNote", narrative),
-    isDetailed ? `${time(at)} · ${text("entryBooked", date(day))}` : date(day),
+    isDetailed ? text("entryBooked", date(day), time(at)) : date(day),
     isDetailed && `${text("reference")} ${posting}`,
   ];
 
@@ -154,7 +156,7 @@ function renderConfirmation() {
   const { to, amount, currency, text: note } = draft.transfer;
   element("paying").textContent = money(amount, currency);
   const terms = [row(draft.maskedName ?? "", text("holder"), ""), row(grouped(to), text("payee"), "")];
-  list("terms", note ? [...terms, row(note, text("note"), "")] : terms);
+  list("terms", note ? [...terms, row(note, text("sentNote"), "")] : terms);
   element("warning").hidden = isWaiting || !isPending();
 }
 
@@ -246,7 +248,9 @@ async function prepare() {
   const transfer = { ...Object.fromEntries(new FormData(form)), amount, currency: account.currency };
   const from = account.account;
   const response = await waitFor(`api/payee?${new URLSearchParams({ account: transfer.to, name: transfer.name })}`);
-  if (response.ok) {
+  if (response.ok && response.body.account === from) {
+    message = { key: "ownAccount" };
+  } else if (response.ok) {
     draft = { from, key: crypto.randomUUID(), transfer: { ...transfer, to: response.body.account }, maskedName: response.body.masked_name };
   } else if (response.status === 401) {
     customer = null;

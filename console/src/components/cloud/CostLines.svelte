@@ -18,11 +18,11 @@
 <Table {label} {columns} items={[...lines, ...adjustments, null]}>
   {#snippet row(item)}
     {#if !item}
-      <th colspan={columns.length - 1}>{fields.total}</th>
+      <th colspan={columns.length - 1}>{fields.total} <span class="narrow">{formatMoney(total, currency)}</span></th>
       <th class="number">{formatMoney(total, currency)}</th>
     {:else}
       {#if 'meter' in item}
-        <td>{costLabel(item.scope)}</td>
+        <td class="nowrap">{costLabel(item.scope)}</td>
         <td class="nowrap">{text.meters[item.meter]}</td>
         <td class="nowrap"><a href={pathTo('pricelists', item.price_list)}>{item.price_list}</a></td>
         <td class="number">{formatAmount(item.quantity, 4)}</td>
@@ -35,3 +35,12 @@
     {/if}
   {/snippet}
 </Table>
+
+<style>
+  /* On a phone, the column of the amounts is out of view until the user scrolls. */
+  @media (width >= 800px) {
+    .narrow {
+      display: none;
+    }
+  }
+</style>

@@ -33,9 +33,13 @@
   const select = (topic: string, seconds = PERIODS[topic]?.[0] ?? 0) => (selected = { topic, seconds, at: new Date().toISOString() });
 
   // An alert links to the report that shows its cause.
-  const linkedTopic = route.query.get('health') ?? '';
-  const isLinked = Object.hasOwn(PERIODS, linkedTopic);
-  if (isLinked) select(linkedTopic);
+  const linkedTopic = $derived(route.query.get('health') ?? '');
+
+  function openLinkedTopic(toolbar: HTMLElement) {
+    if (!Object.hasOwn(PERIODS, linkedTopic)) return;
+    select(linkedTopic);
+    toolbar.scrollIntoView({ block: 'center' });
+  }
 
   $effect(() => {
     if (!selected) return;
@@ -53,7 +57,7 @@
 </script>
 
 <Section title={text.title}>
-  <div class="toolbar" {@attach (toolbar) => void (isLinked && toolbar.scrollIntoView({ block: 'center' }))}>
+  <div class="toolbar" {@attach openLinkedTopic}>
     {#each Object.keys(PERIODS) as topic (topic)}
       <button aria-pressed={selected?.topic === topic} onclick={() => select(topic)}>{translate(text.topics, topic)}</button>
     {/each}

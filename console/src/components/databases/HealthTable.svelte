@@ -8,6 +8,7 @@
   import { session } from '../../api/session.svelte';
   import { formatMetric, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import Dialog from '../ui/Dialog.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
@@ -49,7 +50,7 @@
         {:else if name === 'query_id'}
           {#if session.can('logs.read') && HAS_PLAN.test(`${values.statement}`)}<button title={value} onclick={() => explain(unit, value)}>{text.plan}…</button>{:else}–{/if}
         {:else if name === 'state'}{translate(text.states, value)}
-        {:else}<code translate="no">{value}</code>{/if}
+        {:else}<code translate="no">{name === 'user' ? withNames(value) : value}</code>{/if}
       </td>
     {/each}
     {#if hasSessions}

@@ -38,7 +38,7 @@
 
 <style>
   /* A toolbar shows a reason only if all its buttons are disabled; otherwise the tooltip, a tap or the focus reveals the reason. */
-  :global(td) > .reason,
+  :global(:is(td, td > .toolbar)) > .reason,
   :global(.reason) ~ .reason,
   :global(.page-header .toolbar:has(> button:enabled:not([aria-disabled='true']))) > .reason {
     display: none;

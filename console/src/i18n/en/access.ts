@@ -110,7 +110,9 @@ export const messages = {
     result: 'Result',
     change: 'Changes',
     record: 'Stored entry',
-    results: { done: 'Succeeded', awaiting: 'Awaiting approval', started: 'Started' } as Record<string, string>,
+    unknownName: 'No existing resource has this name. For a deleted resource, select its scope in the top bar.',
+    refusals: 'Refusals',
+    results: { done: 'Succeeded', awaiting: 'Sent for approval', started: 'Started' } as Record<string, string>,
     via: { certificate: 'Certificate', session: 'Console', password: 'Password', oidc: 'OIDC', token: 'Token' },
   },
   /** The actions that the audit log can record. */

@@ -91,6 +91,7 @@ export const messages = {
       `Enter a ${allowsFraction ? '' : 'whole '}number${min === undefined ? '' : ` from ${min}`}${max === undefined ? '' : ` up to ${max}`}.`,
     amount: 'Enter an amount, such as 1,250.50.',
     period: 'Enter a month or a day, such as 2026-11 or 2026-11-03.',
+    day: 'Enter a day of the calendar, such as 2026-11-03.',
     time: (example: string) => `Enter a date and a time, such as ${example}.`,
     zone: (time: string, zone: string) => (time ? `${time} ${zone}.` : `The time zone is ${zone}.`),
     timeRange: (from: string, to: string) => (from || to ? `Allowed:${from && ` from ${from}`}${to && ` up to ${to}`}.` : ''),

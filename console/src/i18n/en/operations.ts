@@ -30,6 +30,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'undrain-member': `Undrain ${member} of ${pool}`,
     'replace-member': `Replace the member of ${params['application']} in ${dc}`,
     'recover-members': `Recover ${params['application']} from its member in ${dc}`,
+    'cancel-session': `${params['terminate'] ? 'End' : 'Cancel the statement of'} session ${params['pid']} of ${params['database']}`,
     join: `Let the host ${host} join`,
     drill: moves ? `Drill: move ${object} (${moves}×)` : `Drill: ${object} ${fault}`,
   }[type];

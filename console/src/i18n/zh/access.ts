@@ -110,7 +110,9 @@ export const messages = {
     result: '结果',
     change: '变更内容',
     record: '原始记录',
-    results: { done: '成功', awaiting: '待审批', started: '已开始' } as Record<string, string>,
+    unknownName: '现有资源中没有此名称。如需查找已删除的资源，请先在顶栏选择其范围。',
+    refusals: '拒绝原因',
+    results: { done: '成功', awaiting: '已提交审批', started: '已开始' } as Record<string, string>,
     via: { certificate: '证书', session: '控制台', password: '密码', oidc: 'OIDC', token: '令牌' },
   },
   /** The actions that the audit log can record. */

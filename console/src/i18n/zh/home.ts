@@ -91,6 +91,7 @@ export const messages = {
       `请输入${allowsFraction ? '数字' : '整数'}${min === undefined ? '' : `，最小为 ${min}`}${max === undefined ? '' : `，最大为 ${max}`}。`,
     amount: '请输入金额，例如 1,250.50。',
     period: '请输入月份或日期，例如 2026-11 或 2026年11月3日。',
+    day: '请输入有效的日期，例如 2026-11-03 或 2026年11月3日。',
     time: (example: string) => `请输入日期和时间，例如 ${example}。`,
     zone: (time: string, zone: string) => (time ? `${time} ${zone}。` : `时区为 ${zone}。`),
     timeRange: (from: string, to: string) => (from || to ? `允许范围：${[from && `不早于 ${from}`, to && `不晚于 ${to}`].filter(Boolean).join('，')}。` : ''),

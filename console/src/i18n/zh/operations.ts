@@ -30,6 +30,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'undrain-member': `恢复 ${pool} 的节点 ${member}`,
     'replace-member': `替换 ${params['application']} 在 ${dc} 的成员`,
     'recover-members': `从 ${dc} 的成员恢复 ${params['application']}`,
+    'cancel-session': `${params['terminate'] ? '终止' : '取消'} ${params['database']} 的会话 ${params['pid']}${params['terminate'] ? '' : ' 的语句'}`,
     join: `主机 ${host} 加入`,
     drill: moves ? `演练：迁移 ${object} ${moves} 次` : `演练：${object} ${fault}`,
   }[type];

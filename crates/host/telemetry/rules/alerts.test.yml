@@ -282,8 +282,8 @@ tests:
       - { series: 'pg_stat_activity_max_tx_duration{job="agent",unit="v",state="active"}', values: "600x8" }
       - { series: 'pg_replication_is_replica{job="agent",unit="u"}', values: "0x8" }
       - { series: 'pg_replication_is_replica{job="agent",unit="v"}', values: "0x8" }
-      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="u"}', values: "30x8" }
-      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="v"}', values: "1x8" }
+      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="u"}', values: "0.4 1.9 0.7 1.2 0.3 1.8 0.9 1.5 0.6" }
+      - { series: 'pg_locks_max_wait_seconds{job="agent",unit="v"}', values: "0.05 0.1 0 30 0 0.02 0 0.1 0" }
       - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="u",slot_name="s"}', values: "0.6x8" }
       - { series: 'pg_replication_slot_retained_ratio{job="agent",unit="v",slot_name="s"}', values: "0.1x8" }
       - { series: 'dujiang_control_unit_serving{unit="u"}', values: "1x8" }

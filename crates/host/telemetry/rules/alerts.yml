@@ -473,7 +473,8 @@ groups:
           summary: "A transaction on the primary of unit {{ $labels.unit }} has been open for more than an hour"
           runbook_url: docs/runbooks/databases.md#longtransaction
       - alert: LockWaitLong
-        expr: max by (unit) (last_over_time(pg_locks_max_wait_seconds{job="agent"}[2m]) > 5)
+        # An application with a lock timeout, such as the bank, never waits long, but starts to wait again at once.
+        expr: max by (unit) (quantile_over_time(0.5, pg_locks_max_wait_seconds{job="agent"}[1m]) > 0.25)
         for: 1m
         labels: { severity: warning }
         annotations:

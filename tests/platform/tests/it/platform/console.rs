@@ -96,6 +96,27 @@ fn is_complete(spans: &[Value]) -> bool {
         && expected.iter().all(|name| values("name").contains(name))
 }
 
+/// Obtains write access to `unit-2`, because a read-only session can take no lock for which others wait.
+async fn allow_writes(cluster: &Cluster) {
+    let run = async |args: &[&str]| cluster.dujiang(args).await.unwrap();
+    let approver = cluster.data().join("second.pem");
+    let approver = approver.to_str().unwrap();
+    run(&["operator", "create", "second", "--out", approver]).await;
+
+    let request = [
+        "db",
+        "request-write",
+        "unit-2",
+        "--reason",
+        "queue for a lock",
+        "-o",
+        "json",
+    ];
+    let request: Value = serde_json::from_str(&run(&request).await).unwrap();
+    let name = request["metadata"]["name"].as_str().unwrap();
+    run(&["approve", name, "--yes", "--identity", approver]).await;
+}
+
 /// Performs a host-side action that the browser script requests.
 async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Request>>) {
     let (kind, dc, signal) = match request {
@@ -105,7 +126,8 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
         "queue-for-a-lock" => {
             let sql = "SELECT pg_advisory_lock(7), pg_sleep(90)";
             for _ in 0..2 {
-                let mut psql = cluster.command(&["db", "psql", "unit-2", "--", "-c", sql]);
+                let mut psql =
+                    cluster.command(&["db", "psql", "--write", "unit-2", "--", "-c", sql]);
                 tokio::spawn(async move { psql.kill_on_drop(true).output().await });
             }
             return;
@@ -168,6 +190,7 @@ async fn walk_through(env: &[(&str, &str)]) {
     .map(text);
     let gateway = text(&summary["gateways"][0][1]);
     cluster.wait_healthy().await.unwrap();
+    allow_writes(&cluster).await;
     let mut load = Some(cluster.load(RATE, Mix::default(), 1).await.unwrap());
 
     // Screenshots go to the target directory for manual review.
