@@ -344,6 +344,7 @@ const steps = {
     await checkPage('alerts');
     await silence.getByRole('button', { name: 'Expire…' }).click();
     await button('Expire').click();
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
     await silence.waitFor({ state: 'detached' });
     await page.getByRole('link', { name: 'Runbook' }).first().click();
     await page.getByRole('article').getByRole('heading', { level: 1 }).waitFor();

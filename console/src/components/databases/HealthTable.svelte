@@ -23,7 +23,6 @@
   const explain = (unit: string, id: string) => plan.load(() => get(`${apiPath('units', unit, 'plan')}?query_id=${encodeURIComponent(id)}`, TIMEOUT_MS));
 
   const text = $derived(t().databaseHealth);
-  const hasSessions = $derived(report.columns.some(({ name }) => name === 'pid'));
   const isNumeric = (format: HealthFormat) => format !== 'text' && format !== 'trend';
   const headings = $derived(report.columns.map(({ name, format }) => (isNumeric(format) ? { numeric: translate(text.columns, name) } : translate(text.columns, name))));
 </script>
@@ -38,9 +37,22 @@
   </svg>
 {/snippet}
 
-<Table {label} columns={[t().fields.unit, ...headings, ...(hasSessions ? [t().fields.actions] : [])]} items={report.rows}>
+{#snippet endSession(unit: string, session: HealthReport['rows'][number]['values'])}
+  {const pid = $derived(Number(session['pid']))}
+  <WorkflowButton
+    type="cancel-session"
+    label={text.endSession}
+    params={{ database: unit, pid, terminate: true }}
+    subject={[pid, session['user'], session['application'], live.unitLabel(unit)].filter(Boolean).join(' · ')}
+    permission={isPermitted('databases.maintain', live.status?.units[unit]?.unit.metadata.scope)}
+    blocked={!(pid > 0) && text.noProcess}
+    effects={text.endSessionEffects}
+  />
+{/snippet}
+
+<Table {label} columns={[t().fields.unit, ...headings]} items={report.rows}>
   {#snippet row({ unit, values })}
-    <td><a href={pathTo('units', unit)}>{live.unitLabel(unit)}</a></td>
+    <td class="nowrap"><a href={pathTo('units', unit)}>{live.unitLabel(unit)}</a></td>
     {#each report.columns as { name, format } (name)}
       {const value = $derived(values[name])}
       <td class={{ number: isNumeric(format), statement: name === 'statement' }}>
@@ -51,22 +63,9 @@
           {#if session.can('logs.read') && HAS_PLAN.test(`${values.statement}`)}<button title={value} onclick={() => explain(unit, value)}>{text.plan}…</button>{:else}–{/if}
         {:else if name === 'state'}{translate(text.states, value)}
         {:else}<code translate="no">{name === 'user' ? withNames(value) : value}</code>{/if}
+        {#if name === 'statement' && 'pid' in values}<div>{@render endSession(unit, values)}</div>{/if}
       </td>
     {/each}
-    {#if hasSessions}
-      {const pid = $derived(Number(values['pid']))}
-      <td>
-        <WorkflowButton
-          type="cancel-session"
-          label={text.endSession}
-          params={{ database: unit, pid, terminate: true }}
-          subject={[pid, values['user'], values['application'], live.unitLabel(unit)].filter(Boolean).join(' · ')}
-          permission={isPermitted('databases.maintain', live.status?.units[unit]?.unit.metadata.scope)}
-          blocked={!(pid > 0) && text.noProcess}
-          effects={text.endSessionEffects}
-        />
-      </td>
-    {/if}
   {/snippet}
 </Table>
 
@@ -89,9 +88,13 @@
 
   .statement,
   pre {
-    min-width: 16rem;
+    min-width: 12rem;
     white-space: pre-wrap;
     overflow-wrap: anywhere;
+  }
+
+  .statement > div {
+    white-space: normal;
   }
 
   pre {
