@@ -30,7 +30,8 @@ export function drillObstacle({ status, datacenters, applications, operations, i
   if (!datacenters.every(({ spec }) => spec.network.startsWith('127.'))) return 'installed';
   if (datacenters.length < 2) return 'oneDataCenter';
   if (!applications.some(({ spec }) => spec.hooks?.workload?.length && spec.hooks.checker?.length)) return 'noWorkload';
-  return passingObstacle(status, operations);
+  const isLossless = Object.values(status.units).every((view) => failoverRisk(view).name === 'lossless');
+  return passingObstacle(status, operations) ?? (isLossless ? null : 'unhealthy');
 }
 
 /** Why any drill would have to wait, as a message key, or `null`. */
@@ -41,8 +42,7 @@ export function passingObstacle(status: Status, operations: Operation[]) {
   if (states.includes('drained')) return 'drained';
 
   // A problem of backups, or of another application, does not affect a failover.
-  const canFailOver = (view: UnitView) =>
-    ['serving', 'suspended'].includes(unitState(view).name) && !view.health?.fault && !isDegraded(view) && failoverRisk(view).name === 'lossless';
+  const canFailOver = (view: UnitView) => ['serving', 'suspended'].includes(unitState(view).name) && !view.health?.fault && !isDegraded(view);
   return states.every((state) => state === 'serving') && Object.values(status.units).every(canFailOver) ? null : 'unhealthy';
 }
 

@@ -24,9 +24,10 @@ use tempfile::TempDir;
 pub const SUBJECT: &str = "dujiang-load";
 /// The name of the PostgreSQL superuser role, which hooks use because it can read every table.
 const SUPERUSER: &str = "dujiang";
-/// How long the HTTP client keeps an idle connection. A gateway closes idle connections after 75 s; closing earlier
-/// ensures that no request is sent just as the gateway closes (RFC 9112, section 9.5).
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the HTTP client keeps an idle connection. Closing before the gateway does ensures that no request is sent
+/// just as the gateway closes (RFC 9112, section 9.5). The pool also holds spare connections that have carried no request
+/// yet, and a gateway waits only 10 s for a connection's first request.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Everything a hook needs to reach its application and the application's databases.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -46,11 +46,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Priority {
     /// The highest priority, for the processes that grant or renew leases: agents, guards, control servers and etcd.
     Critical = 0,
-    /// The priority of the processes that collect metrics and logs, which an operator needs most on a saturated host.
-    /// The collector starts Prometheus and Alertmanager, so these two get twice the increment: about that of `Serving`.
-    Telemetry = 3,
     /// The priority of the processes that serve requests: gateways, applications and databases.
     Serving = 5,
+    /// The priority of the processes that collect metrics and logs. They yield to requests, but must still answer on a
+    /// saturated host. The collector starts Prometheus and Alertmanager, so these two get twice the increment.
+    Telemetry = 6,
     /// A low CPU priority, for processes that move much data in the background, such as backups, restores, rewinds and
     /// dumps.
     Bulk = 10,

@@ -57,7 +57,7 @@ async fn telemetry_has_its_own_session_and_the_priority_to_answer() {
 
     wait_for("the new session", || getsid(Some(pid)) == Ok(pid)).await;
     let nice = getpriority_process(rustix::process::Pid::from_raw(process.pid())).unwrap();
-    assert!(nice <= getpriority_process(None).unwrap() + Priority::Serving as i32);
+    assert!(nice <= getpriority_process(None).unwrap() + Priority::Bulk as i32);
     process.stop(Duration::ZERO).await.unwrap();
 }
 
