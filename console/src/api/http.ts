@@ -20,7 +20,7 @@ const TIMEOUT_MS = { read: 5_000, write: 25_000 };
 const READ_ATTEMPTS = 3;
 
 /** The texts of `Warning` headers, which the server writes as JSON strings. A browser decodes a header's UTF-8 as Latin-1. */
-export function readWarnings(header: string | null): string[] {
+function readWarnings(header: string | null): string[] {
   const text = new TextDecoder().decode(Uint8Array.from(header ?? '', (character) => character.charCodeAt(0)));
   return [...text.matchAll(/"(?:[^"\\]|\\.)*"/g)].map(([quoted]) => JSON.parse(quoted));
 }

@@ -1,5 +1,6 @@
 /** Reads what an audit entry did from the stored records in its `before` and `after`. */
 import type { Entry, FieldChange, Operation } from '../api/generated';
+import { requestSummary } from './operation';
 import { changedFields, isObject } from './resource';
 
 export interface AuditedOperation {
@@ -26,7 +27,7 @@ export function operationOf({ before, after }: Entry): AuditedOperation | undefi
   return {
     name: key.slice(OPERATIONS.length),
     event: events[earlier]?.name,
-    summary: events[0]?.reason.replace(/^requested by \S+: /, ''),
+    summary: record && requestSummary(record),
     reason: earlier > 0 ? events[earlier]?.reason : undefined,
   };
 }

@@ -15,7 +15,7 @@ function parse(amount: string): bigint {
 export const compareAmounts = (a: string, b: string) => Math.sign(Number(parse(a) - parse(b)));
 
 /** The sum of amounts that have two decimal places. */
-export const sumAmounts = (amounts: string[]) => formatScaled(amounts.reduce((sum, amount) => sum + parse(amount), 0n)).replaceAll(',', '');
+const sumAmounts = (amounts: string[]) => formatScaled(amounts.reduce((sum, amount) => sum + parse(amount), 0n)).replaceAll(',', '');
 
 /** A report whose total and meters are the sums of its rounded lines, as in an invoice, so that every figure on a page adds up. */
 export function asInvoiced(report: CostReport): CostReport {

@@ -46,7 +46,7 @@ export function availableControls(operation: Operation): ('pause' | 'resume' | '
 export const startTime = ({ status }: Operation) => status.events[0]?.at ?? '';
 
 /** The server's summary of the request, which approvers review. */
-export const requestSummary = ({ spec, status }: Operation) => status.events[0]?.reason.replace(`requested by ${spec.requested_by}: `, '');
+export const requestSummary = ({ status }: Partial<Operation>) => status?.events?.[0]?.reason.replace(/^requested by .+?: /, '');
 
 /** One side of a changed field. Text of several lines keeps them, and invisible characters are escaped. */
 export function formatChangedValue(value: unknown): string {

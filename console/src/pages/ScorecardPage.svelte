@@ -10,7 +10,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { localize, serverText, t, translate } from '../i18n/index.svelte';
+  import { kindLabel, localize, serverText, t } from '../i18n/index.svelte';
   import { queryString } from '../model/routes';
 
   // Each request scans all resources.
@@ -60,7 +60,7 @@
         {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, scope, message, remedy })}
           <td><a href="/handbook{queryString({ search: standard })}">{standard}</a></td>
           <td class="nowrap">{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
-          <td>{translate(t().resources.kinds, kind)} {name}<p class="small muted">{scope}</p></td>
+          <td>{kindLabel(kind)} {name}<p class="small muted">{scope}</p></td>
           <td><Prose text={serverText(message)} /></td>
           <td><Prose text={localize(remedy)} /></td>
         {/snippet}

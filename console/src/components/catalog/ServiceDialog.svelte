@@ -5,7 +5,7 @@
   import type { Service, ServiceSpec } from '../../api/generated';
   import { Query } from '../../api/request.svelte';
   import { scopes } from '../../api/scopes.svelte';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { kindLabel, t } from '../../i18n/index.svelte';
   import type { ResourceDraft } from '../../model/resource';
   import { resultPath } from '../../model/routes';
   import { usesLine } from '../../model/service';
@@ -67,7 +67,7 @@
 </script>
 
 <FormDialog
-  title={original ? `${text.update} ${original.metadata.name}` : t().resources.create(translate(t().resources.kinds, 'service'))}
+  title={original ? `${text.update} ${original.metadata.name}` : t().resources.create(kindLabel('Service'))}
   effects={original ? text.effects.update : text.effects.create}
   blocked={!selected && (catalog.busy ? t().loading : t().empty)}
   {onsubmit}
