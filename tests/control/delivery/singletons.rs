@@ -9,6 +9,7 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_harness::fake_hosts::{self, FakeHosts, client};
 use dujiang_harness::server::TestServer;
 use dujiang_harness::tenants::{id, make_cloud};
+use dujiang_release::release::ReleaseSpec;
 use serde_json::{Value, json};
 
 use crate::delivery::releases::{package_of, upload};
@@ -156,4 +157,35 @@ async fn singleton_is_compared_with_its_old_version_and_rolled_back() {
     let state = platform.roll_out(json!({}), &refusing, &refusing).await;
     assert_eq!(state, OperationState::Succeeded);
     assert_eq!(platform.spec().env["VERSION"], "3");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn release_names_who_cancelled_its_rollout() {
+    let platform = Platform::start(json!([{"percent": 10}])).await;
+    let Platform { hosts, server, .. } = &platform;
+    let healthy = responses(0);
+    platform.roll_out(json!({}), &healthy, &healthy).await;
+
+    let request = platform.upload(json!({})).await;
+    let operator = client(server, "operator/tester");
+    let started: Operation = operator.post("/v1/operations", &request).await.unwrap();
+    let has_canary = |cache: &ResourceCache| {
+        let application = cache.get::<ApplicationSpec>(&id(APPLICATION));
+        application.is_some_and(|application| application.status.canary.is_some())
+    };
+    hosts.until(server, "in its canary", &has_canary).await;
+
+    let cancel = format!("/v1/operations/{}/cancel", started.name());
+    let _: Operation = operator.post(&cancel, &json!({})).await.unwrap();
+
+    let record = |cache: &ResourceCache| {
+        let release = cache.get::<ReleaseSpec>(&id(&format!("{PIPELINE}-2")))?;
+        release.status.stages.get("dev").cloned()
+    };
+    let is_recorded = |cache: &ResourceCache| record(cache).is_some();
+    hosts.until(server, "recorded", &is_recorded).await;
+
+    let record = record(&server.app().unguarded_snapshot()).unwrap();
+    assert_eq!(record.cancelled_by, Some(started.spec.requested_by));
+    assert_eq!(platform.spec().env["VERSION"], "1");
 }
