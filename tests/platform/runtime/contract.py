@@ -104,7 +104,7 @@ class Contract(RuntimeTestCase):
             self.assertIn(cause, self.failed_rollout(command=[*server, port], start_timeout_s=30 if IMAGE else 15))
 
     def test_missing_image_shows_cause(self):
-        output = self.failed_rollout(EXIT_FAILED if IMAGE else EXIT_INVALID, image="registry.invalid/missing:1")
+        output = self.failed_rollout(EXIT_FAILED if IMAGE else EXIT_INVALID, image="registry.invalid/missing:1", snowflake_workers=1024)
         self.assertRegex(output, "(?i)ErrImage|ImagePull|pull.*image" if IMAGE else "has no Kubernetes cluster")
 
     def test_environment_change_fails_no_request(self):
