@@ -182,7 +182,8 @@ def crash():
 def stateful():
     """A singleton, a durable cache and the members of a cluster are killed too, and fail over."""
     project = copy_example()
-    replace(project / "dujiang.yaml", "name: checkout", "name: till\nsingleton: true\ncache: { memory_mib: 16, durable: true }")
+    replace(project / "dujiang.yaml", "name: checkout", "name: till\ncache: { memory_mib: 16, durable: true }")
+    replace(project / "dujiang.yaml", "singleton: false", "singleton: true")
     member().run("app", "deploy", project)
 
     registry = Path(WORKSPACE.name, "registry")
