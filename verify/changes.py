@@ -23,6 +23,8 @@ EARLIER = "earlier"
 GENERATED = {RECORD_PATH, pages.VERIFICATION, pages.MATRIX}
 # A file that the compiler reads besides the modules, as in `include_str!("../schema.sql")` or `#[path = "../model.rs"]`.
 INCLUDE = re.compile(r'(?:include_(?:str|bytes)!\(|#\[path =)\s*"([^"]+)"')
+# A module of unit tests within a formatted source file.
+TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\nmod \w+ \{$.*?^\}$", re.M | re.S)
 
 
 def git(root: Path, *arguments: str) -> str | None:
@@ -48,7 +50,7 @@ class Changes:
         self._catalog = catalog
         self._since: dict[str, set[str] | None] = {}
         self._catalogs: dict[str, dict[str, Part]] = {}
-        self._includes: dict[str, set[str]] = {}
+        self._includes: dict[tuple[str, bool], set[tuple[str, str]]] = {}
 
         self.head = (git(root, "rev-parse", "--short=8", "HEAD") or "").strip()
         if not self.head:
@@ -143,16 +145,24 @@ class Changes:
         found = matching(names, (f"{directory}/*" for directory in used))
         found -= matching(found, [*(f"{directory}/tests/*" for directory in used - selected), *self._catalog.outside_packages])
         found -= matching(found, ["*.md"])
-        found -= {name for scenarios in self._scenarios for name in scenarios.unused_files(part.subject)}
-        return found | {name for directory in used for name in self._included_by(directory) & names}
+        unused = {name for scenarios in self._scenarios for name in scenarios.unused_files(part.subject)}
+        included = {path for directory in used for source, path in self._included_by(directory, directory in selected) if source not in unused}
+        return (found - unused) | (included & names)
 
-    def _included_by(self, directory: str) -> set[str]:
-        """The files outside a package that the package includes, such as another package's schema or a page of the manual."""
-        if directory not in self._includes:
-            sources = (self._root / directory).rglob("*.rs")
-            paths = {os.path.relpath(source.parent / path, self._root) for source in sources for path in INCLUDE.findall(source.read_text())}
-            self._includes[directory] = {path for path in paths if not path.startswith(f"{directory}/") or path.endswith(".md")}
-        return self._includes[directory]
+    def _included_by(self, directory: str, with_tests: bool) -> set[tuple[str, str]]:
+        """Each source of a package, with each file outside the package that the source includes, such as a page of the manual.
+
+        Cargo does not compile the tests of a dependency, so `with_tests` is false for a dependency.
+        """
+        if (directory, with_tests) not in self._includes:
+            sources = {str(path.relative_to(self._root)): path.read_text() for path in (self._root / directory).rglob("*.rs")}
+            if not with_tests:
+                tests = matching(sources, [f"{directory}/tests/*", "*/tests.rs"])
+                sources = {name: TEST_MODULE.sub("", text) for name, text in sources.items() if name not in tests}
+
+            pairs = {(name, os.path.normpath(f"{name}/../{path}")) for name, text in sources.items() for path in INCLUDE.findall(text)}
+            self._includes[directory, with_tests] = {(name, path) for name, path in pairs if not path.startswith(f"{directory}/") or path.endswith(".md")}
+        return self._includes[directory, with_tests]
 
     @cached_property
     def _manifests(self) -> dict[str, dict]:

@@ -139,6 +139,8 @@ class Packages(RepositoryTest):
         }.items():
             self.write(f"{directory}/Cargo.toml", f'[package]\nname = "{directory.partition("/")[2]}"\n{tables}')
         self.write("tests/sim/tests/main.rs", 'const SCHEMA: &str = include_str!("../../../crates/gateway/schema.sql");\n')
+        unit_tests = '#[cfg(test)]\nmod tests {\n    include_str!("../../../docs/tested.md");\n}\n'
+        self.write("tests/harness/src/pages.rs", f'{unit_tests}include_str!("../../../docs/embedded.md");\n')
         entry = '[[part]]\nminutes = 1\ntiers = ["default"]\ntests = ["tests/sim seeds::*"]\n'
         self.declare(f'{entry}name = "sim"\n', f'{entry}name = "platform"\noptimized = true\n')
         catalog = Catalog(self.root)
@@ -147,6 +149,8 @@ class Packages(RepositoryTest):
             ("tests/sim/tests/seeds.rs", [NOT_RUN, NOT_RUN]),
             ("tests/harness/src/lib.rs", [NOT_RUN, NOT_RUN]),
             ("tests/harness/tests/it.rs", [PASSED, PASSED]),
+            ("docs/tested.md", [PASSED, PASSED]),
+            ("docs/embedded.md", [NOT_RUN, NOT_RUN]),
             ("crates/unit/src/lib.rs", [NOT_RUN, EARLIER]),
             ("crates/unit/README.md", [PASSED, PASSED]),
             ("crates/gateway/src/lib.rs", [EARLIER, EARLIER]),
